@@ -73,7 +73,7 @@ def build() -> Path:
 def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
     """Run one target from its seed corpus, saving new inputs separately."""
     own.mkdir(parents=True, exist_ok=True)
-    began = time.monotonic()
+    started_at = time.monotonic()
     command = [
         str(program),
         f"-max_total_time={seconds}",
@@ -89,7 +89,7 @@ def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
         str(corpus),
     ]
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -98,12 +98,12 @@ def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
         )
     except subprocess.TimeoutExpired as expired:
         output = (expired.output or b"").decode(errors="replace")
-        return Run(program.name, -1, time.monotonic() - began, output)
+        return Run(program.name, -1, time.monotonic() - started_at, output)
     return Run(
         program.name,
-        done.returncode,
-        time.monotonic() - began,
-        done.stdout.decode(errors="replace"),
+        result.returncode,
+        time.monotonic() - started_at,
+        result.stdout.decode(errors="replace"),
     )
 
 

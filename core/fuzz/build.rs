@@ -113,7 +113,7 @@ impl Header {
     }
 
     /// Classifies a return type.
-    fn gives(&self, kind: &str) -> String {
+    fn returns(&self, kind: &str) -> String {
         match kind {
             "nx_error*" => "Returns::Error".to_owned(),
             "bool" => "Returns::Bool".to_owned(),
@@ -211,9 +211,9 @@ impl Header {
             let result = if kind == "void" { "; 0" } else { " as u64" };
             writeln!(
                 code,
-                "    Function {{\n        name: \"{name}\",\n        gives: {},\
+                "    Function {{\n        name: \"{name}\",\n        returns: {},\
                 \n        takes: &[{takes}],",
-                self.gives(kind)
+                self.returns(kind)
             )
             .unwrap();
             writeln!(

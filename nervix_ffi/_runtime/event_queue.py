@@ -69,7 +69,7 @@ class EventQueue:
             self._events.extendleft(restored)
 
     def pop_event(self, *, fetch: bool = True) -> CData | None:
-        """Return the next event. Without ``fetch``, only one that has left the library already."""
+        """Return the next event. Without ``fetch``, only one that was already fetched."""
         with self._lock:
             self._undo_decoding()
             return self._events.popleft() if self._events or (fetch and self._fetch()) else None

@@ -17,9 +17,9 @@ def timed(
     def sample() -> float:
         times = []
         for _ in range(calls):
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             call()
-            times.append(time.perf_counter() - began)
+            times.append(time.perf_counter() - started_at)
         return sorted(times)[len(times) * percentile // 100] / parts
 
     return sample

@@ -164,23 +164,23 @@ def test_socket_to_pyarrow(compare: Callable[..., None], source: Source) -> None
 
     def ours() -> float:
         """Measure the CPU time of all threads, excluding the control request."""
-        began, publishing = time.process_time(), time.thread_time()
+        started_at, publishing = time.process_time(), time.thread_time()
         send()
-        began += time.thread_time() - publishing
+        started_at += time.thread_time() - publishing
         assert (
             len(source.subscription.to_arrow(EVENTS * BATCH, timeout=TIMEOUT_S)) == EVENTS * BATCH
         )
-        return (time.process_time() - began) / EVENTS
+        return (time.process_time() - started_at) / EVENTS
 
     def theirs() -> float:
         """Measure the CPU time of the reading thread."""
         writing = threading.Thread(target=sender.sendall, args=[data.to_pybytes() * EVENTS])
         writing.start()
-        began = time.thread_time()
+        started_at = time.thread_time()
         for _ in range(EVENTS):
             received = receiver.recv(data.size, socket.MSG_WAITALL)
             pa.ipc.open_stream(received).read_all()
-        taken = time.thread_time() - began
+        taken = time.thread_time() - started_at
         writing.join()
         return taken / EVENTS
 

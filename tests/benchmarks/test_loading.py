@@ -64,7 +64,7 @@ def test_memory_stays_flat(compare: Callable[..., None], quick: nervix_ffi.Produ
 
 
 @pytest.mark.timeout(1200)
-def test_a_consumer_held_for_a_million_rows(
+def test_consumer_held_for_a_million_rows(
     compare: Callable[..., None],
 ) -> None:
     def test_consumer_memory() -> int:

@@ -46,10 +46,10 @@ def test_site_builds_and_covers_public_api() -> None:
     pages = (
         page.read_text(encoding="utf-8") for page in (ROOT / "site" / "reference").rglob("*.html")
     )
-    described = {
+    documented = {
         name for page in pages for name in re.findall(r'id="nervix_ffi\.(?:\w+\.)?(\w+)"', page)
     }
-    assert set(public_names()) - described == set()
+    assert set(public_names()) - documented == set()
 
 
 def test_every_page_is_in_the_navigation() -> None:

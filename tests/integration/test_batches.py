@@ -46,9 +46,11 @@ def create_pipeline(
     """Create an ingestor and emitter for the fields, and open a producer and consumer."""
     number = next(SERIAL)
     declarations = ", ".join(field.plexus() for field in fields)
-    hidden = [field.name for field in fields if field.sensitive]
-    leaked = ", ".join(f"{name} = leak_sensitive(input.{name})" for name in hidden)
-    projection = f"INHERIT ALL EXCEPT {', '.join(hidden)} SET {leaked}" if hidden else "INHERIT ALL"
+    sensitive = [field.name for field in fields if field.sensitive]
+    leaked = ", ".join(f"{name} = leak_sensitive(input.{name})" for name in sensitive)
+    projection = (
+        f"INHERIT ALL EXCEPT {', '.join(sensitive)} SET {leaked}" if sensitive else "INHERIT ALL"
+    )
     mode = "MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms MAX 40ms"
     for statement in (
         f"CREATE SCHEMA s{number} ({declarations});",
@@ -92,10 +94,10 @@ def arrow_array(kind: Any, values: list[Any]) -> pa.Array:
         return pa.array(values, kind.arrow())
     mask = pa.array([value is None for value in values])
     if kind.name == "ARRAY":
-        blank = next((value for value in values if value is not None), None)
-        if blank is None:
+        filler = next((value for value in values if value is not None), None)
+        if filler is None:
             return pa.nulls(len(values), kind.arrow())
-        flat = [item for value in values for item in (blank if value is None else value)]
+        flat = [item for value in values for item in (filler if value is None else value)]
         return pa.FixedSizeListArray.from_arrays(
             arrow_array(kind.element, flat), type=kind.arrow(), mask=mask
         )
@@ -181,8 +183,8 @@ def test_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, na
             assert [
                 [from_python(f.kind, row[f.name]) for row in rows_read] for f in case.fields
             ] == plain
-            own = pa.ipc.open_stream(pa.py_buffer(delivery.batch().ipc)).read_next_batch()
-            for batch in (delivery.to_arrow(), pa.record_batch(delivery), own):
+            from_ipc = pa.ipc.open_stream(pa.py_buffer(delivery.batch().ipc)).read_next_batch()
+            for batch in (delivery.to_arrow(), pa.record_batch(delivery), from_ipc):
                 batch.validate(full=True)
                 actual = canonical(case, batch)
                 if lossy:
@@ -192,12 +194,12 @@ def test_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, na
                     ]
                 assert actual == (plain if lossy else columns)
                 for index, field in enumerate(case.fields):
-                    described = batch.schema.field(index)
+                    arrow_field = batch.schema.field(index)
                     assert (
-                        described.name,
-                        described.type,
-                        described.nullable,
-                        described.metadata,
+                        arrow_field.name,
+                        arrow_field.type,
+                        arrow_field.nullable,
+                        arrow_field.metadata,
                     ) == (
                         field.name,
                         field.kind.arrow(),
@@ -258,13 +260,13 @@ def test_delivery_to_arrow_is_zero_copy(
         feed.submit(to_arrow_batch(case), timeout=TIMEOUT_S)
         delivery = receiver.next(timeout=TIMEOUT_S)
         stream = pa.py_buffer(delivery.batch().ipc)
-        inside = range(stream.address, stream.address + stream.size + 1)
+        addresses = range(stream.address, stream.address + stream.size + 1)
         batches = [delivery.to_arrow(), pa.record_batch(delivery), delivery.batch().to_arrow()]
         for batch in batches:
             for column in batch.columns:
                 for buffer in buffers(column):
-                    assert buffer.address in inside
-                    assert buffer.address + buffer.size in inside
+                    assert buffer.address in addresses
+                    assert buffer.address + buffer.size in addresses
                     assert buffer.address % 8 == 0
         delivery.ack(timeout=TIMEOUT_S)
         delivery.close()
@@ -343,19 +345,19 @@ def table(**columns: Any) -> pa.Table:
 
 
 BAD_ARROW: dict[str, tuple[Callable[[], Any], str]] = {
-    "another width": (lambda: table(id=pa.array([1], pa.int64())), "id"),
-    "another unit": (lambda: table(at=pa.array([0], pa.timestamp("us", tz="UTC"))), "at"),
-    "another zone": (lambda: table(at=pa.array([0], pa.timestamp("ns", tz="Europe/Berlin"))), "at"),
+    "wrong width": (lambda: table(id=pa.array([1], pa.int64())), "id"),
+    "wrong unit": (lambda: table(at=pa.array([0], pa.timestamp("us", tz="UTC"))), "at"),
+    "wrong zone": (lambda: table(at=pa.array([0], pa.timestamp("ns", tz="Europe/Berlin"))), "at"),
     "no zone": (lambda: table(at=pa.array([0], pa.timestamp("ns"))), "at"),
     "a null in a required column": (lambda: table(text=pa.array([None], pa.string())), "text"),
     "a null in a list": (lambda: table(tags=pa.array([["a", None]])), "tags"),
-    "another fixed length": (
+    "wrong fixed length": (
         lambda: table(grid=pa.array([[[1, 2, 3]]], pa.list_(pa.list_(pa.int16(), 3), 1))),
         "grid",
     ),
-    "a list for a fixed one": (lambda: table(grid=pa.array([[[1, 2], [3, 4]]])), "grid"),
+    "a variable-length list": (lambda: table(grid=pa.array([[[1, 2], [3, 4]]])), "grid"),
     "a missing column": (lambda: table().drop_columns(["flag"]), "flag"),
-    "one column more": (lambda: table().append_column("more", pa.array([1])), "more"),
+    "an extra column": (lambda: table().append_column("more", pa.array([1])), "more"),
     "other names": (lambda: table().rename_columns([*arrow_schema().names[:-1], "spun"]), "spun"),
 }
 
@@ -464,7 +466,11 @@ def test_invalid_fields(node: LoopbackNode, session: nervix_ffi.Session, fields:
 def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
     """Inherited handles are closed in the child only, and the child can open its own."""
     session = connect(node)
-    feed, receiver, followed = producer(session, "gated"), consumer(session), producer(session)
+    feed, receiver, other_producer = (
+        producer(session, "gated"),
+        consumer(session),
+        producer(session),
+    )
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = receiver.next(timeout=TIMEOUT_S)
     batch = delivery.batch()
@@ -478,7 +484,7 @@ def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
                 lambda: receiver.next(timeout=TIMEOUT_S),
                 lambda: delivery.ack(timeout=TIMEOUT_S),
                 lambda: session.domain_clock("lab"),
-                lambda: followed.close(timeout=TIMEOUT_S),
+                lambda: other_producer.close(timeout=TIMEOUT_S),
             ):
                 try:
                     call()
@@ -488,8 +494,8 @@ def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
             assert batch.rows() == rows(1)
             delivery.close()
             with (
-                nervix_ffi.connect(node.uri, domain=DOMAIN, timeout=TIMEOUT_S) as own,
-                producer(own) as child_producer,
+                nervix_ffi.connect(node.uri, domain=DOMAIN, timeout=TIMEOUT_S) as child_session,
+                producer(child_session) as child_producer,
             ):
                 status = 0 if child_producer.send(rows(3), timeout=TIMEOUT_S).completed else 3
         finally:
@@ -498,5 +504,5 @@ def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
     assert delivery.rows() == rows(1)
     delivery.ack(timeout=TIMEOUT_S)
     assert submission.result(timeout=TIMEOUT_S).completed
-    assert followed.send(rows(4), timeout=TIMEOUT_S).completed
+    assert other_producer.send(rows(4), timeout=TIMEOUT_S).completed
     session.close()

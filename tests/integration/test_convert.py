@@ -50,13 +50,13 @@ def till(shop: LoopbackNode) -> Iterator[Producer]:
 
 
 def table() -> pa.Table:
-    kinds = [
+    fields = [
         ("id", pa.int64()),
         ("item", pa.string()),
         ("at", pa.timestamp("ns", "UTC")),
         ("tags", pa.list_(pa.string())),
     ]
-    return pa.Table.from_pylist(SALES, schema=pa.schema(kinds))
+    return pa.Table.from_pylist(SALES, schema=pa.schema(fields))
 
 
 class Stream:
@@ -78,7 +78,7 @@ class Chunks(Stream):
 
 EXPORTERS: dict[str, Callable[[pa.Table], Any]] = {
     "a table": lambda table: table,
-    "a table in pieces": lambda table: pa.concat_tables([table[:1], table[1:1], table[1:]]),
+    "a chunked table": lambda table: pa.concat_tables([table[:1], table[1:1], table[1:]]),
     "a batch": lambda table: table.to_batches()[0],
     "a struct array": lambda table: table.to_struct_array().combine_chunks(),
     "a reader": lambda table: table.to_reader(),
@@ -86,7 +86,7 @@ EXPORTERS: dict[str, Callable[[pa.Table], Any]] = {
     "another library's chunks": Chunks,
     "columns in another order": lambda table: table.select(["tags", "id", "at", "item"]),
     "a categorical": lambda table: table.set_column(1, "item", table["item"].dictionary_encode()),
-    "a frame of pandas": lambda table: table.to_pandas(types_mapper=pd.ArrowDtype),
+    "a pandas DataFrame": lambda table: table.to_pandas(types_mapper=pd.ArrowDtype),
 }
 
 
@@ -109,7 +109,7 @@ def test_polars_needs_no_pyarrow(shop: LoopbackNode) -> None:
 def test_cast_is_opt_in_and_lossless(
     till: Producer,
 ) -> None:
-    def sold(*numbers: float) -> pa.Table:
+    def float_ids(*numbers: float) -> pa.Table:
         return pa.table(
             {
                 "id": pa.array(numbers, pa.float64()),
@@ -118,11 +118,11 @@ def test_cast_is_opt_in_and_lossless(
         )
 
     with pytest.raises(nervix_ffi.DataError, match=r"I64.*Float64.*cast=True") as caught:
-        till.batch(sold(1))
+        till.batch(float_ids(1))
     assert caught.value.column == "id"
-    assert till.batch(sold(1, 2), cast=True).column("id").to_list() == [1, 2]
+    assert till.batch(float_ids(1, 2), cast=True).column("id").to_list() == [1, 2]
     with pytest.raises(nervix_ffi.DataError) as caught:
-        till.batch(sold(1, 31415.5), cast=True)
+        till.batch(float_ids(1, 31415.5), cast=True)
     assert (caught.value.row, caught.value.column) == (1, "id")
     assert "31415" not in str(caught.value), "a value may be sensitive"
 

@@ -92,8 +92,8 @@ def next_rows(subscription: nervix_ffi.Subscription) -> Rows:
 def test_startup_time() -> None:
     started = time.monotonic()
     with LoopbackNode() as node:
-        took = time.monotonic() - started
-        print(f"{took:.3f} s")
+        elapsed = time.monotonic() - started
+        print(f"{elapsed:.3f} s")
         assert node.uris == [node.uri] == [node.leader]
         assert node.followers == []
         assert node.control("clear") == {}
@@ -209,19 +209,19 @@ def test_filtered_frame_index_is_not_a_column(root: Path) -> None:
     frame = pandas.DataFrame(
         {"item": ["lamp", "bulb", "desk", "sofa"], "cents": [4200, 150, 9900, 89900]}
     )
-    dear = frame[frame.cents > 1000]
+    expensive = frame[frame.cents > 1000]
     with (
         LoopbackNode(load=SHOP_GRAPH) as node,
         node.connect() as session,
         session.subscribe("sales") as sales,
     ):
         with session.open_producer("till") as till:
-            till.submit(dear)
-            assert till.load(dear).rows == 3
-        node.publish("sales", dear)
-        assert sales.to_arrow(9, timeout=30).to_pylist() == dear.to_dict("records") * 3
+            till.submit(expensive)
+            assert till.load(expensive).rows == 3
+        node.publish("sales", expensive)
+        assert sales.to_arrow(9, timeout=30).to_pylist() == expensive.to_dict("records") * 3
         with pytest.raises(nervix_ffi.DataError) as caught:
-            node.publish("sales", dear.rename_axis("number"))
+            node.publish("sales", expensive.rename_axis("number"))
         assert caught.value.column == "number"
 
 

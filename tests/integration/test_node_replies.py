@@ -67,7 +67,7 @@ def test_rows_flow_after_replacing_a_model_in_use(shop: nervix_ffi.Session, name
             tx.execute(f"DROP {name}; {MODELS[name]}")
 
 
-def test_an_incomplete_report_names_the_start_of_the_run(session: nervix_ffi.Session) -> None:
+def test_incomplete_report_names_the_start_of_the_run(session: nervix_ffi.Session) -> None:
     with session.transaction() as tx:
         tx.execute(f"CREATE RESOURCE a; CREATE SCHEMA other (n U8); {RELAY}")
         assert "sales" in [item.value for item in session.suggest("DROP RELAY ").items]
@@ -82,7 +82,7 @@ def test_an_incomplete_report_names_the_start_of_the_run(session: nervix_ffi.Ses
 
 
 @pytest.mark.parametrize("change", ["STOP;", "CREATE SCHEMA other (n U8);", "CREATE RESOURCE a;"])
-def test_an_outside_change_makes_the_preview_stale(
+def test_outside_change_makes_the_preview_stale(
     node: LoopbackNode, session: nervix_ffi.Session, change: str
 ) -> None:
     with session.transaction() as tx:
@@ -95,7 +95,7 @@ def test_an_outside_change_makes_the_preview_stale(
         assert tx.commit().completed
 
 
-def test_a_transaction_holds_at_most_one_mebibyte(session: nervix_ffi.Session) -> None:
+def test_transaction_holds_at_most_one_mebibyte(session: nervix_ffi.Session) -> None:
     padding = " " * 600_000
     with session.transaction() as tx:
         tx.execute(f"CREATE SCHEMA a {padding} (n U8);")

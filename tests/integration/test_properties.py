@@ -65,17 +65,17 @@ def levels(kind: Kind) -> list[tuple[Type, int]]:
     ]
 
 
-def compare_arrow(field: Field, column: pa.Array, described: pa.Field, values: list[Any]) -> None:
+def compare_arrow(field: Field, column: pa.Array, arrow_field: pa.Field, values: list[Any]) -> None:
     """Compare a column bit for bit. A redacted column must be all null and marked as such."""
-    assert described.name == field.name
-    assert described.type == field.kind.arrow()
+    assert arrow_field.name == field.name
+    assert arrow_field.type == field.kind.arrow()
     if field.sensitive:
-        assert described.nullable
-        assert described.metadata == {b"nervix.redacted": b"true"}
+        assert arrow_field.nullable
+        assert arrow_field.metadata == {b"nervix.redacted": b"true"}
         assert column.null_count == len(column)
         return
-    assert described.nullable == field.nullable
-    assert not described.metadata
+    assert arrow_field.nullable == field.nullable
+    assert not arrow_field.metadata
     column.validate(full=True)
     assert from_arrow(field.kind, column) == values
 
@@ -148,9 +148,11 @@ def test_rows_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Cas
         branching = f"BRANCHED BY b{number}"
     session.execute(f"CREATE RELAY r{number} SCHEMA s{number} {branching};", timeout=TIMEOUT_S)
     with session.subscribe(f"r{number}") as subscription:
-        for described, field in zip(subscription.schema.fields, case.fields, strict=True):
-            assert [(level.type, level.length) for level in described.levels] == levels(field.kind)
-            assert (described.name, described.nullable, described.sensitive) == (
+        for schema_field, field in zip(subscription.schema.fields, case.fields, strict=True):
+            assert [(level.type, level.length) for level in schema_field.levels] == levels(
+                field.kind
+            )
+            assert (schema_field.name, schema_field.nullable, schema_field.sensitive) == (
                 field.name,
                 field.nullable,
                 field.sensitive,

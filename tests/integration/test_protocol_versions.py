@@ -123,8 +123,8 @@ def test_relay_change_during_outage_ends_subscription() -> None:
 @pytest.mark.rule("B-17")
 def test_notice_details(newer: LoopbackNode) -> None:
     with connect(newer) as session:
-        about = {"kind": "Runtime", "class": "Codec", "model_kind": "Ingestor", "model": "gated"}
-        newer.control("notice", level="Error", message="no such column", **about)
+        details = {"kind": "Runtime", "class": "Codec", "model_kind": "Ingestor", "model": "gated"}
+        newer.control("notice", level="Error", message="no such column", **details)
         session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
         (notice,) = session.notices()
         assert (notice.kind, notice.error_class, notice.node_kind, notice.node) == (

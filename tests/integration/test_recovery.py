@@ -401,13 +401,13 @@ def requests(tap: Tap, connection: int) -> list[tuple[str, Any]]:
 def command(body: Any) -> tuple[Any, ...]:
     """Return the fields that a retry must preserve."""
     preview = body.ExpectedPreview()
-    of = None if preview is None else (preview.TransactionId(), preview.Position())
+    preview_key = None if preview is None else (preview.TransactionId(), preview.Position())
     return (
         body.Query(),
         body.Domain(),
         body.ExecutionReference(),
         body.ExpectedTransactionPosition(),
-        of,
+        preview_key,
     )
 
 

@@ -94,9 +94,9 @@ def test_zero_timeout_returns_queued_events(
 
     BackgroundCall(poll).result()
     assert received == [0, 1, 2]
-    over = nervix_ffi.CancelToken(0)
+    expired = nervix_ffi.CancelToken(0)
     with pytest.raises(nervix_ffi.DeadlineError):
-        subscription.next(cancel=over)
+        subscription.next(cancel=expired)
 
 
 @pytest.mark.parametrize(
@@ -125,8 +125,8 @@ def test_delete_statement_ends_readers(session: nervix_ffi.Session, statement: s
 
 
 def test_concurrent_readers(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    wheres = [f"id AS I64 BETWEEN {start} AND {start + 39}" for start in range(0, 200, 40)]
-    subscriptions = [session.subscribe("readings", where=where) for where in wheres]
+    conditions = [f"id AS I64 BETWEEN {start} AND {start + 39}" for start in range(0, 200, 40)]
+    subscriptions = [session.subscribe("readings", where=where) for where in conditions]
     readers = [
         BackgroundCall(lambda subscription=subscription: read_ids(subscription, 40))
         for subscription in subscriptions

@@ -244,8 +244,11 @@ def test_ctrl_c_leaves_outcome_unknown(node: LoopbackNode) -> None:
         with pytest.raises(KeyboardInterrupt) as caught:
             execution.run()
         interrupting.result()
-        carried = vars(caught.value)
-        assert (carried["execution"], carried["reference"]) == (execution, execution.reference)
+        attributes = vars(caught.value)
+        assert (attributes["execution"], attributes["reference"]) == (
+            execution,
+            execution.reference,
+        )
         assert count_executions(node, execution.reference) == 1
         node.control("release")
         assert execution.run(timeout=TIMEOUT_S).completed

@@ -19,8 +19,8 @@ def rss_bytes() -> int:
 
 def measure_endpoints(rows: int) -> tuple[int, int]:
     """Stream rows in a subprocess and return its RSS after warm-up and at the end."""
-    done = run_python(program("stress/stream_rows"), str(rows))
-    assert done.returncode == 0, done.stderr
-    before, after = (int(number) for number in done.stdout.split())
+    result = run_python(program("stress/stream_rows"), str(rows))
+    assert result.returncode == 0, result.stderr
+    before, after = (int(number) for number in result.stdout.split())
     print(f"{before >> 10} KiB after warm-up, {after >> 10} KiB after {rows:,} rows")
     return before, after

@@ -52,9 +52,9 @@ def measure() -> tuple[int, int]:
 )
 def test_events_do_not_leak() -> None:
     """Use a subprocess, so that other tests do not affect the measurement."""
-    done = run_python("-m", "tests.stress.test_memory")
-    assert done.returncode == 0, done.stderr
-    before, after = (int(number) for number in done.stdout.split())
+    result = run_python("-m", "tests.stress.test_memory")
+    assert result.returncode == 0, result.stderr
+    before, after = (int(number) for number in result.stdout.split())
     print(f"{before >> 10} KiB after {WARM} events, {after >> 10} KiB after {EVENTS}")
     assert after - before < SLACK
 

@@ -47,7 +47,7 @@ pub struct Builder {
     columns: Vec<Column>,
 }
 
-fn argument<T>(reason: String) -> Result<T, Refusal> {
+fn argument_error<T>(reason: String) -> Result<T, Refusal> {
     Err(Refusal::Argument(reason))
 }
 
@@ -56,7 +56,7 @@ impl Builder {
     /// [`Refusal::Argument`] for too many rows, or a type that Arrow cannot represent.
     pub fn new(schema: Arc<RowSchema>, rows: usize) -> Result<Self, Refusal> {
         if rows > MAX_ROWS {
-            return argument(format!("{rows} rows are more than a batch can have"));
+            return argument_error(format!("{rows} rows are more than a batch can have"));
         }
         arrow_fields(&schema.fields)?;
         let columns = Self::blank(&schema);
@@ -75,10 +75,10 @@ impl Builder {
         schema.fields.iter().map(blank).collect()
     }
 
-    /// The width of one value of a column's scalars, as hosts hold it.
+    /// Returns the size in bytes of one value in a host's buffer.
     ///
     /// # Errors
-    /// As for setting values there.
+    /// The column or level does not exist, or its type has no fixed width.
     pub fn width(&self, column: usize, level: usize) -> Result<usize, Refusal> {
         let (field, scalar) = self.scalar(column, level)?;
         width(scalar).ok_or_else(|| {
@@ -121,7 +121,7 @@ impl Builder {
         }
     }
 
-    /// How many cells a level has, when that depends on no offsets.
+    /// Returns a level's cell count, or `None` if it is inside a variable-length list.
     fn fixed_count(&self, field: &RowField, level: usize) -> Option<usize> {
         let above = levels(&field.field_type).take(level);
         let mut cells = self.rows;
@@ -142,14 +142,14 @@ impl Builder {
         level: usize,
         label: &str,
         actual: usize,
-        of_cells: impl Fn(usize) -> Option<usize>,
+        expected_len: impl Fn(usize) -> Option<usize>,
     ) -> Result<(), Refusal> {
-        match self.fixed_count(field, level).map(of_cells) {
-            Some(Some(expected)) if expected != actual => argument(format!(
+        match self.fixed_count(field, level).map(expected_len) {
+            Some(Some(expected)) if expected != actual => argument_error(format!(
                 "{label} is {actual}, but level {level} of the column {:?} needs {expected}",
                 field.name
             )),
-            Some(None) => argument(format!(
+            Some(None) => argument_error(format!(
                 "the column {:?} has more cells than fit into memory",
                 field.name
             )),
@@ -175,7 +175,7 @@ impl Builder {
         let field = self.field(column)?;
         let name = &field.name;
         if states.len() != self.rows {
-            return argument(format!(
+            return argument_error(format!(
                 "states_len is {}, and the column {name:?} needs {}",
                 states.len(),
                 self.rows
@@ -186,12 +186,12 @@ impl Builder {
                 VALUE => {}
                 NULL if field.nullable => {}
                 NULL => {
-                    return argument(format!(
+                    return argument_error(format!(
                         "the column {name:?} is required, but null in row {row}"
                     ))
                 }
                 other => {
-                    return argument(format!(
+                    return argument_error(format!(
                         "the column {name:?} has the state {other} in row {row}: expected 1 or 2"
                     ))
                 }
@@ -226,7 +226,7 @@ impl Builder {
         self.check_buffer_len(field, level, "offsets_len", offsets.len(), |cells| {
             cells.checked_add(1)
         })?;
-        let offsets = ends(&field.name, offsets)?;
+        let offsets = narrow_offsets(&field.name, offsets)?;
         self.set(column, level, Level::Lists(offsets));
         Ok(())
     }
@@ -242,7 +242,7 @@ impl Builder {
             cells.checked_mul(width)
         })?;
         if !values.len().is_multiple_of(width) {
-            return argument(format!(
+            return argument_error(format!(
                 "values_len is {}, but the column {:?} needs a multiple of {width}",
                 values.len(),
                 field.name
@@ -251,7 +251,7 @@ impl Builder {
         let buffers = if scalar == ScalarType::Bool {
             if let Some(cell) = values.iter().position(|value| *value > 1) {
                 let value = values.get(cell).copied().unwrap_or_default();
-                return argument(format!(
+                return argument_error(format!(
                     "the column {:?} has the value {value} in cell {cell}: a BOOL is 0 or 1",
                     field.name
                 ));
@@ -285,10 +285,10 @@ impl Builder {
         self.check_buffer_len(field, level, "offsets_len", offsets.len(), |cells| {
             cells.checked_add(1)
         })?;
-        let offsets = ends(name, offsets)?;
+        let offsets = narrow_offsets(name, offsets)?;
         let end = offsets.last().and_then(|end| usize::try_from(*end).ok());
         if end != Some(data.len()) {
-            return argument(format!(
+            return argument_error(format!(
                 "the offsets of the column {name:?} end at {}, and its data at {}",
                 end.unwrap_or(0),
                 data.len()
@@ -308,7 +308,9 @@ impl Builder {
                     _ => false,
                 };
                 if !valid {
-                    return argument(format!("the column {name:?} is not UTF-8 in cell {cell}"));
+                    return argument_error(format!(
+                        "the column {name:?} is not UTF-8 in cell {cell}"
+                    ));
                 }
             }
         }
@@ -341,7 +343,7 @@ impl Builder {
 }
 
 /// Validates offsets and narrows them to Arrow's `i32`.
-fn ends(
+fn narrow_offsets(
     name: &str,
     offsets: impl ExactSizeIterator<Item = u64>,
 ) -> Result<ScalarBuffer<i32>, Refusal> {
@@ -349,12 +351,12 @@ fn ends(
     let mut last = 0;
     for (index, offset) in offsets.enumerate() {
         if index == 0 && offset != 0 {
-            return argument(format!(
+            return argument_error(format!(
                 "the offsets of the column {name:?} begin at {offset} instead of 0"
             ));
         }
         if offset < last {
-            return argument(format!(
+            return argument_error(format!(
                 "the offsets of the column {name:?} decrease from {last} to {offset}"
             ));
         }
@@ -362,14 +364,14 @@ fn ends(
         match i32::try_from(offset) {
             Ok(offset) => ends.push(offset),
             Err(_) => {
-                return argument(format!(
+                return argument_error(format!(
                     "the column {name:?} is too long for Arrow: an offset is {offset}"
                 ))
             }
         }
     }
     if ends.is_empty() {
-        return argument(format!(
+        return argument_error(format!(
             "the column {name:?} has no offsets: there is one more than there are cells"
         ));
     }
@@ -390,7 +392,7 @@ fn build<'a>(
                 Level::Lists(offsets) => {
                     check_offsets("offsets", offsets.clone(), cells.checked_add(1))?
                 }
-                _ => return argument("a level of lists has no offsets".to_owned()),
+                _ => return argument_error("a level of lists has no offsets".to_owned()),
             };
             let count = offsets.last().and_then(|end| usize::try_from(*end).ok());
             let elements = build(&list.element, count.unwrap_or(0), None, levels)?;
@@ -403,7 +405,7 @@ fn build<'a>(
                 .ok()
                 .and_then(|length| cells.checked_mul(length));
             let Some(count) = count else {
-                return argument("its fixed lists have too many elements".to_owned());
+                return argument_error("its fixed lists have too many elements".to_owned());
             };
             let elements = build(&list.element, count, None, levels)?;
             let size = length(list.length)?;
@@ -440,13 +442,13 @@ fn build<'a>(
             _ => return no_values(cells),
         },
         ScalarType::String => {
-            let (offsets, data) = octets(level, cells)?;
+            let (offsets, data) = varlen_buffers(level, cells)?;
             Arc::new(
                 StringArray::try_new(offsets, data, nulls).map_err(|error| arrow_error(&error))?,
             )
         }
         ScalarType::Bytes => {
-            let (offsets, data) = octets(level, cells)?;
+            let (offsets, data) = varlen_buffers(level, cells)?;
             Arc::new(
                 BinaryArray::try_new(offsets, data, nulls).map_err(|error| arrow_error(&error))?,
             )
@@ -455,14 +457,16 @@ fn build<'a>(
 }
 
 fn no_values<T>(cells: usize) -> Result<T, Refusal> {
-    argument(format!("no values are set, but it has {cells} cells"))
+    argument_error(format!("no values are set, but it has {cells} cells"))
 }
 
 fn check_len(label: &str, actual: usize, expected: Option<usize>) -> Result<(), Refusal> {
     match expected {
         Some(expected) if expected == actual => Ok(()),
-        Some(expected) => argument(format!("{actual} {label} are set, but it needs {expected}")),
-        None => argument("it is too long".to_owned()),
+        Some(expected) => {
+            argument_error(format!("{actual} {label} are set, but it needs {expected}"))
+        }
+        None => argument_error("it is too long".to_owned()),
     }
 }
 
@@ -489,7 +493,7 @@ fn primitive<T: ArrowPrimitiveType>(
     PrimitiveArray::try_new(values, nulls).map_err(|error| arrow_error(&error))
 }
 
-fn octets(level: &Level, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), Refusal> {
+fn varlen_buffers(level: &Level, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), Refusal> {
     let Level::Varlen(offsets, data) = level else {
         return no_values(cells);
     };

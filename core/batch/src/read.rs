@@ -507,18 +507,18 @@ where
                 Arc::new(BooleanArray::new(Self::bits(buffer, cells)?, nulls))
             }
             ScalarType::String => {
-                let (offsets, data) = self.octets(cells)?;
+                let (offsets, data) = self.varlen_buffers(cells)?;
                 Arc::new(text(offsets, data, nulls, parent)?)
             }
             ScalarType::Bytes => {
-                let (offsets, data) = self.octets(cells)?;
+                let (offsets, data) = self.varlen_buffers(cells)?;
                 let array = BinaryArray::try_new(offsets, data, nulls);
                 Arc::new(array.map_err(|error| arrow_error(&error))?)
             }
         })
     }
 
-    fn octets(&mut self, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), Refusal> {
+    fn varlen_buffers(&mut self, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), Refusal> {
         let (offsets, last) = self.offsets(cells)?;
         let data = self.buffer()?;
         if last > data.len() {

@@ -177,19 +177,19 @@ fn array(field_type: &FieldType, parts: &[Cells<'_>], nullable: bool) -> Result<
                 .flat_map(|part| part.fixed().map(|byte| byte != [0]));
             Arc::new(BooleanArray::new(BooleanBuffer::from_iter(values), nulls))
         }
-        ScalarType::String => Arc::new(octets::<Utf8Type>(parts, nulls)?),
-        ScalarType::Bytes => Arc::new(octets::<BinaryType>(parts, nulls)?),
+        ScalarType::String => Arc::new(varlen_array::<Utf8Type>(parts, nulls)?),
+        ScalarType::Bytes => Arc::new(varlen_array::<BinaryType>(parts, nulls)?),
     })
 }
 
-fn octets<T: ByteArrayType<Offset = i32>>(
+fn varlen_array<T: ByteArrayType<Offset = i32>>(
     parts: &[Cells<'_>],
     nulls: Option<NullBuffer>,
 ) -> Result<GenericByteArray<T>, Refusal> {
     let count = parts.iter().map(Cells::len).sum();
     let ends = end_offsets(count, parts.iter().flat_map(Cells::lengths))?;
     let mut data = Vec::with_capacity(usize::try_from(ends.last()).unwrap_or(0));
-    for value in parts.iter().flat_map(Cells::octets) {
+    for value in parts.iter().flat_map(Cells::byte_slices) {
         data.extend_from_slice(value);
     }
     GenericByteArray::try_new(ends, Buffer::from_vec(data), nulls)

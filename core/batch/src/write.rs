@@ -17,7 +17,7 @@ use nervix_wire::buffers;
 
 use crate::Refusal;
 
-/// In front of every message.
+/// The marker that precedes every message.
 const CONTINUATION: [u8; 4] = [0xff; 4];
 
 /// Buffers and messages begin at multiples of this.
@@ -30,7 +30,7 @@ pub(crate) fn stream(
 ) -> Result<Bytes, Refusal> {
     let mut encoder = BatchEncoder::default();
     for (field, column) in fields.iter().zip(columns) {
-        let result = encoder.put(column);
+        let result = encoder.push_array(column);
         result.map_err(|reason| {
             Refusal::Argument(format!("the column {:?}: {reason}", field.name()))
         })?;
@@ -39,7 +39,7 @@ pub(crate) fn stream(
     let batch = encoder.message(rows)?;
     let mut out = buffers::with_capacity(
         encoder
-            .body
+            .body_len
             .saturating_add(schema.len())
             .saturating_add(batch.len())
             .saturating_add(4 * ALIGNMENT),
@@ -93,7 +93,7 @@ struct BatchEncoder {
     nodes: Vec<FieldNode>,
     spans: Vec<IpcBuffer>,
     buffers: Vec<Buffer>,
-    body: usize,
+    body_len: usize,
 }
 
 impl BatchEncoder {
@@ -109,7 +109,7 @@ impl BatchEncoder {
         let mut message = MessageBuilder::new(&mut builder);
         message.add_version(MetadataVersion::V5);
         message.add_header_type(MessageHeader::RecordBatch);
-        message.add_bodyLength(i64::try_from(self.body).map_err(|_| too_long())?);
+        message.add_bodyLength(i64::try_from(self.body_len).map_err(|_| too_long())?);
         message.add_header(batch.as_union_value());
         let root = message.finish();
         builder.finish(root, None);
@@ -117,13 +117,13 @@ impl BatchEncoder {
     }
 
     fn push(&mut self, buffer: Buffer) -> Result<(), String> {
-        let span = i64::try_from(self.body)
+        let span = i64::try_from(self.body_len)
             .ok()
             .zip(i64::try_from(buffer.len()).ok());
         let (offset, length) = span.ok_or("it is too long")?;
         self.spans.push(IpcBuffer::new(offset, length));
-        self.body = self
-            .body
+        self.body_len = self
+            .body_len
             .checked_add(buffer.len())
             .and_then(|end| end.checked_next_multiple_of(ALIGNMENT))
             .ok_or("it is too long")?;
@@ -132,7 +132,7 @@ impl BatchEncoder {
     }
 
     /// Adds one level of a column and those below it.
-    fn put(&mut self, data: &ArrayData) -> Result<(), String> {
+    fn push_array(&mut self, data: &ArrayData) -> Result<(), String> {
         let length = i64::try_from(data.len()).map_err(|_| "it is too long")?;
         // Counted here, since a foreign count may be wrong.
         let nulls = data
@@ -156,36 +156,36 @@ impl BatchEncoder {
                 self.push(BooleanBuffer::new(bits.clone(), data.offset(), data.len()).sliced())
             }
             DataType::Utf8 | DataType::Binary => {
-                let (offsets, first, last) = rebase_offsets(data)?;
+                let (offsets, start, end) = rebase_offsets(data)?;
                 self.push(offsets)?;
-                self.push(part(buffer(data, 1)?, first, last)?)
+                self.push(slice_buffer(buffer(data, 1)?, start, end)?)
             }
             DataType::List(_) => {
-                let (offsets, first, last) = rebase_offsets(data)?;
+                let (offsets, start, end) = rebase_offsets(data)?;
                 self.push(offsets)?;
-                self.put(&child(data, first, last)?)
+                self.push_array(&slice_child(data, start, end)?)
             }
             DataType::FixedSizeList(_, size) => {
                 let size = usize::try_from(*size).map_err(|_| "its lists have no length")?;
-                let first = data.offset().checked_mul(size);
-                let last = data
+                let start = data.offset().checked_mul(size);
+                let end = data
                     .offset()
                     .checked_add(data.len())
                     .and_then(|end| end.checked_mul(size));
-                let (first, last) = first.zip(last).ok_or("it is too long")?;
-                self.put(&child(data, first, last)?)
+                let (start, end) = start.zip(end).ok_or("it is too long")?;
+                self.push_array(&slice_child(data, start, end)?)
             }
             other => {
                 let width = other
                     .primitive_width()
                     .ok_or_else(|| format!("{other} is not a supported field type"))?;
-                let first = data.offset().checked_mul(width);
-                let last = data
+                let start = data.offset().checked_mul(width);
+                let end = data
                     .offset()
                     .checked_add(data.len())
                     .and_then(|end| end.checked_mul(width));
-                let (first, last) = first.zip(last).ok_or("it is too long")?;
-                self.push(part(buffer(data, 0)?, first, last)?)
+                let (start, end) = start.zip(end).ok_or("it is too long")?;
+                self.push(slice_buffer(buffer(data, 0)?, start, end)?)
             }
         }
     }
@@ -197,20 +197,20 @@ fn buffer(data: &ArrayData, index: usize) -> Result<&Buffer, String> {
         .ok_or_else(|| "a buffer is missing".to_owned())
 }
 
-fn part(buffer: &Buffer, first: usize, last: usize) -> Result<Buffer, String> {
-    match last.checked_sub(first) {
-        Some(length) if last <= buffer.len() => Ok(buffer.slice_with_length(first, length)),
+fn slice_buffer(buffer: &Buffer, start: usize, end: usize) -> Result<Buffer, String> {
+    match end.checked_sub(start) {
+        Some(length) if end <= buffer.len() => Ok(buffer.slice_with_length(start, length)),
         _ => Err("its buffer is too short".to_owned()),
     }
 }
 
-fn child(data: &ArrayData, first: usize, last: usize) -> Result<ArrayData, String> {
+fn slice_child(data: &ArrayData, start: usize, end: usize) -> Result<ArrayData, String> {
     let child = data
         .child_data()
         .first()
         .ok_or("its elements are missing")?;
-    match last.checked_sub(first) {
-        Some(length) if last <= child.len() => Ok(child.slice(first, length)),
+    match end.checked_sub(start) {
+        Some(length) if end <= child.len() => Ok(child.slice(start, length)),
         _ => Err("it has fewer elements than its offsets require".to_owned()),
     }
 }
@@ -220,19 +220,22 @@ fn rebase_offsets(data: &ArrayData) -> Result<(Buffer, usize, usize), String> {
     if data.is_empty() {
         return Ok((Buffer::from_vec(vec![0_i32]), 0, 0));
     }
-    let first = data.offset().checked_mul(4);
-    let last = data
+    let start = data.offset().checked_mul(4);
+    let end = data
         .offset()
         .checked_add(data.len())
         .and_then(|end| end.checked_add(1)?.checked_mul(4));
-    let (first, last) = first.zip(last).ok_or("it is too long")?;
-    let offsets = part(buffer(data, 0)?, first, last)?;
-    let at = |bytes: Option<&[u8; 4]>| {
+    let (start, end) = start.zip(end).ok_or("it is too long")?;
+    let offsets = slice_buffer(buffer(data, 0)?, start, end)?;
+    let read_offset = |bytes: Option<&[u8; 4]>| {
         bytes
             .and_then(|bytes| usize::try_from(i32::from_ne_bytes(*bytes)).ok())
             .ok_or("its offsets are negative")
     };
-    let (begin, end) = (at(offsets.first_chunk())?, at(offsets.last_chunk())?);
+    let (begin, end) = (
+        read_offset(offsets.first_chunk())?,
+        read_offset(offsets.last_chunk())?,
+    );
     if begin == 0 {
         return Ok((offsets, begin, end));
     }

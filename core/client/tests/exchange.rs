@@ -194,16 +194,16 @@ fn unavailable_authentication_is_retried() {
 // rule: F-3, F-8, T-1
 #[test]
 fn invalid_frame_fails_connect() {
-    let over = (4 * 1024 * 1024_u32 + 1).to_be_bytes();
-    let oversize = [&[0_u8][..], &over].concat();
-    for (bytes, says) in [
+    let length = (4 * 1024 * 1024_u32 + 1).to_be_bytes();
+    let oversize = [&[0_u8][..], &length].concat();
+    for (bytes, expected) in [
         (oversize, "frame limit"),
         (vec![1, 0, 0, 0, 0], "compress"),
         (vec![0, 0, 0, 0, 0], ""),
     ] {
         let server = Server::start(vec![Behaviour::Raw(bytes)]);
         let error = refusal(&server);
-        assert!(error.message.contains(says), "{error}");
+        assert!(error.message.contains(expected), "{error}");
         server.opened();
         assert!(matches!(server.next(), ServerEvent::Reset(Reason::CANCEL)));
     }
@@ -296,21 +296,32 @@ fn deadlines_end_every_wait() {
         host: "127.0.0.1".to_owned(),
         port: listener.local_addr().unwrap().port(),
     };
-    let soon = || Cancel::with_deadline(Duration::from_millis(50));
-    let error =
-        Session::connect(&origin, None, None, &Options::default(), Some(&soon())).unwrap_err();
+    let short_deadline = || Cancel::with_deadline(Duration::from_millis(50));
+    let error = Session::connect(
+        &origin,
+        None,
+        None,
+        &Options::default(),
+        Some(&short_deadline()),
+    )
+    .unwrap_err();
     assert_eq!(error.kind, ErrorKind::Deadline);
 
     let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     let execution = session.prepare("HANG;", None).unwrap();
-    let error = session.execute(&execution, Some(&soon())).unwrap_err();
+    let error = session
+        .execute(&execution, Some(&short_deadline()))
+        .unwrap_err();
     assert_eq!(
         (error.kind, error.reference.as_deref()),
         (ErrorKind::Deadline, Some(execution.reference()))
     );
     assert_eq!(
-        session.next_event(Some(&soon())).unwrap_err().kind,
+        session
+            .next_event(Some(&short_deadline()))
+            .unwrap_err()
+            .kind,
         ErrorKind::Deadline
     );
     let next = session.prepare("SHOW X;", None).unwrap();

@@ -756,8 +756,8 @@ fn unusual_valid_frames_are_tolerated() {
         in_session(name, End::Continues, move |conn| conn.send(&bytes));
     }
     at_start("an informational response", Start::Opens, |conn| {
-        let news = fields(&[(":status", "103"), ("link", "</style.css>")]);
-        conn.send(&frame(HEADERS, END_HEADERS, STREAM, &news));
+        let early_hints = fields(&[(":status", "103"), ("link", "</style.css>")]);
+        conn.send(&frame(HEADERS, END_HEADERS, STREAM, &early_hints));
     });
 }
 
@@ -824,9 +824,9 @@ fn abusive_flood_disconnects_with_bounded_memory() {
         while conn.try_send(&empty) {}
     });
     at_start("endless informational responses", Start::Fails, |conn| {
-        let news = fields(&[(":status", "103"), ("link", "</style.css>")]);
-        let news = repeated(&frame(HEADERS, END_HEADERS, STREAM, &news), 100);
-        while conn.try_send(&news) {}
+        let early_hints = fields(&[(":status", "103"), ("link", "</style.css>")]);
+        let early_hints = repeated(&frame(HEADERS, END_HEADERS, STREAM, &early_hints), 100);
+        while conn.try_send(&early_hints) {}
     });
     let grown = resident().saturating_sub(before);
     assert!(grown < FLOOD_BOUND, "{grown} bytes");
@@ -849,8 +849,8 @@ fn check_stall(
     query: &str,
     stop: impl Fn(&mut Conn, &AtomicBool) + Send + Sync + 'static,
 ) {
-    let over = Arc::new(AtomicBool::new(false));
-    let until = over.clone();
+    let finished = Arc::new(AtomicBool::new(false));
+    let until = finished.clone();
     let peer = Peer::once(move |conn| stop(conn, &until));
     let session = open(&peer.origin, &short_timeouts(query)).unwrap();
     let execution = session.prepare(query, None).unwrap();
@@ -859,7 +859,7 @@ fn check_stall(
     assert_eq!(outcome.disposition, Disposition::Completed, "{name}");
     let last = peer.commands().pop();
     assert_eq!(last, Some((1, execution.reference().to_owned())), "{name}");
-    over.store(true, Ordering::SeqCst);
+    finished.store(true, Ordering::SeqCst);
     assert_usable(&session, name);
     assert_eq!(peer.connections(), 2, "{name}");
 }
@@ -910,8 +910,8 @@ fn stalled_server_is_replaced() {
 #[test]
 fn drop_does_not_wait_for_stalled_server() {
     let _guard = LeakGuard::begin();
-    let over = Arc::new(AtomicBool::new(false));
-    let until = over.clone();
+    let finished = Arc::new(AtomicBool::new(false));
+    let until = finished.clone();
     let peer = Peer::start(move |conn| {
         if conn.open() {
             conn.stall(&until);
@@ -920,8 +920,8 @@ fn drop_does_not_wait_for_stalled_server() {
     let session = connect(&peer.origin).unwrap();
     let query = format!("CREATE {};", "x".repeat(3 << 20));
     let execution = session.prepare(&query, None).unwrap();
-    let soon = nervix_client::Cancel::with_deadline(Duration::from_millis(50));
-    let error = session.execute(&execution, Some(&soon)).unwrap_err();
+    let deadline = nervix_client::Cancel::with_deadline(Duration::from_millis(50));
+    let error = session.execute(&execution, Some(&deadline)).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Deadline);
     assert!(error.message.contains("may have happened"), "{error}");
     let started = Instant::now();
@@ -934,7 +934,7 @@ fn drop_does_not_wait_for_stalled_server() {
         assert!(started.elapsed() < TIMEOUT, "{:?}", count_resources());
         std::thread::sleep(Duration::from_millis(5));
     }
-    over.store(true, Ordering::SeqCst);
+    finished.store(true, Ordering::SeqCst);
 }
 
 // rule: T-8, D-4

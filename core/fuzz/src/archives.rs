@@ -4,12 +4,12 @@ use nervix_wire::Frame;
 
 use crate::same;
 
-macro_rules! root {
+macro_rules! round_trip {
     ($frame:expr, $decode:ident, $encode:ident) => {
         if let Ok(message) = nervix_wire::$decode($frame) {
             if let Ok(bytes) = nervix_wire::$encode(&message) {
-                let again = nervix_wire::$decode(&Frame::copy_from(&bytes)).unwrap();
-                same(&again, &message);
+                let decoded = nervix_wire::$decode(&Frame::copy_from(&bytes)).unwrap();
+                same(&decoded, &message);
             }
         }
     };
@@ -17,10 +17,10 @@ macro_rules! root {
 
 pub fn run(data: &[u8]) {
     let frame = &Frame::copy_from(data);
-    root!(frame, decode_upload, encode_upload);
-    root!(frame, decode_upload_reply, encode_upload_reply);
-    root!(frame, decode_backup_request, encode_backup_request);
-    root!(frame, decode_backup, encode_backup);
-    root!(frame, decode_restore, encode_restore);
-    root!(frame, decode_restore_reply, encode_restore_reply);
+    round_trip!(frame, decode_upload, encode_upload);
+    round_trip!(frame, decode_upload_reply, encode_upload_reply);
+    round_trip!(frame, decode_backup_request, encode_backup_request);
+    round_trip!(frame, decode_backup, encode_backup);
+    round_trip!(frame, decode_restore, encode_restore);
+    round_trip!(frame, decode_restore_reply, encode_restore_reply);
 }

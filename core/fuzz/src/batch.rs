@@ -78,8 +78,8 @@ fn check_input(schema: &Arc<RowSchema>, stream: Bytes) -> bool {
         .iter()
         .map(|column| column.to_data())
         .collect();
-    let again = Batch::copy_from(Arc::clone(schema), batch.rows(), &columns).unwrap();
-    assert_eq!(again.to_arrow().unwrap(), ours);
+    let copy = Batch::copy_from(Arc::clone(schema), batch.rows(), &columns).unwrap();
+    assert_eq!(copy.to_arrow().unwrap(), ours);
     true
 }
 
@@ -115,8 +115,8 @@ pub fn run(data: &[u8]) {
         let _ = generate(&mut Unstructured::new(rest));
         return;
     }
-    if let Some((described, stream)) = rest.split_at_checked(usize::from(*length)) {
-        if let Ok(fields) = generators::fields(&mut Unstructured::new(described), false) {
+    if let Some((schema_input, stream)) = rest.split_at_checked(usize::from(*length)) {
+        if let Ok(fields) = generators::fields(&mut Unstructured::new(schema_input), false) {
             let schema = Arc::new(RowSchema {
                 fields,
                 branch: None,

@@ -103,13 +103,16 @@ impl Harness {
                 Output::Send { conn, frame } => {
                     let message = decode_client(&Frame::copy_from(&frame.to_vec()))
                         .expect("a frame of the protocol");
-                    let on = self
+                    let connection = self
                         .connections
                         .get_mut(&conn)
                         .expect("sent on an opened one");
-                    assert!(!on.over, "sent on {conn:?} after its end: {message:?}");
                     assert!(
-                        on.used.insert(message.request_id),
+                        !connection.over,
+                        "sent on {conn:?} after its end: {message:?}"
+                    );
+                    assert!(
+                        connection.used.insert(message.request_id),
                         "{message:?} uses an identity again (C-1)"
                     );
                     match &message.request {
@@ -123,10 +126,13 @@ impl Harness {
                         }
                         ClientRequest::CancelRequest(cancel) => {
                             let target = cancel.target_request_id;
-                            assert!(on.used.contains(&target), "{target} was never sent (C-9)");
+                            assert!(
+                                connection.used.contains(&target),
+                                "{target} was never sent (C-9)"
+                            );
                             assert!(
                                 !matches!(
-                                    on.flights.get(&target),
+                                    connection.flights.get(&target),
                                     Some(ClientRequest::SubmitBatchRequest(_))
                                 ),
                                 "a batch is cancelled (P-7)"
@@ -134,8 +140,10 @@ impl Harness {
                         }
                         _ => {}
                     }
-                    on.flights.insert(message.request_id, message.request);
-                    let counted = on
+                    connection
+                        .flights
+                        .insert(message.request_id, message.request);
+                    let counted = connection
                         .flights
                         .values()
                         .filter(|flight| !matches!(flight, ClientRequest::SubmitBatchRequest(_)))
@@ -143,12 +151,12 @@ impl Harness {
                     assert!(counted <= 64, "{counted} requests in flight (C-6)");
                 }
                 Output::Reset { conn } => {
-                    let on = self
+                    let connection = self
                         .connections
                         .get_mut(&conn)
                         .expect("a reset of an opened one");
-                    assert!(!on.reset, "{conn:?} reset twice");
-                    (on.reset, on.over) = (true, true);
+                    assert!(!connection.reset, "{conn:?} reset twice");
+                    (connection.reset, connection.over) = (true, true);
                 }
                 Output::Archive { conn, .. } => {
                     assert!(self.steps.insert(conn), "{conn:?} begun twice");
@@ -317,8 +325,8 @@ impl Harness {
                 }
             }
             13 => {
-                let of = self.endpoint(u)?;
-                self.call(Call::NextDelivery(of));
+                let endpoint_id = self.endpoint(u)?;
+                self.call(Call::NextDelivery(endpoint_id));
             }
             14 if !self.deliveries.is_empty() => {
                 let delivery = u.choose(&self.deliveries)?.clone();
@@ -330,21 +338,21 @@ impl Harness {
                 self.call(Call::Settle(delivery, decision));
             }
             15 => {
-                let of = self.endpoint(u)?;
-                self.call(Call::Close(of));
+                let endpoint_id = self.endpoint(u)?;
+                self.call(Call::Close(endpoint_id));
             }
             16 => {
-                let of = self.endpoint(u)?;
-                self.engine.free_endpoint(now, of);
+                let endpoint_id = self.endpoint(u)?;
+                self.engine.free_endpoint(now, endpoint_id);
             }
             _ => {
-                let of = self.endpoint(u)?;
+                let endpoint_id = self.endpoint(u)?;
                 let _ = self.engine.domain_clock("d");
-                let _ = self.engine.endpoint_contract(of);
-                let _ = self.engine.endpoint_state(of);
-                let _ = self.engine.reopen_reason(of);
-                let _ = self.engine.admission(of);
-                let pending = self.engine.pending(of);
+                let _ = self.engine.endpoint_contract(endpoint_id);
+                let _ = self.engine.endpoint_state(endpoint_id);
+                let _ = self.engine.reopen_reason(endpoint_id);
+                let _ = self.engine.admission(endpoint_id);
+                let pending = self.engine.pending(endpoint_id);
                 assert!(pending.windows(2).all(|pair| pair[0].0 < pair[1].0));
             }
         }
@@ -446,14 +454,14 @@ impl Harness {
             Some((name, generation, _)) if u.ratio(9, 10)? => (name.clone(), *generation),
             _ => ("s".to_owned(), u.int_in_range(1..=3)?),
         };
-        let some = u.int_in_range(1..=4)?;
+        let count = u.int_in_range(1..=4)?;
         Ok(match u.int_in_range(0..=15)? {
-            0..=3 => rows(&name, generation, 1, 0..some),
-            4 => delivery_lost(&name, generation, some),
-            5 => rows_skipped(&name, generation, some),
+            0..=3 => rows(&name, generation, 1, 0..count),
+            4 => delivery_lost(&name, generation, count),
+            5 => rows_skipped(&name, generation, count),
             6 => ended(&name, generation, *u.choose(SubscriptionEndReason::ALL)?),
-            7 => clock_observed("d", clock(some, paced())),
-            8 => clock_ticked("d", some, u.int_in_range(1..=9)?),
+            7 => clock_observed("d", clock(count, paced())),
+            8 => clock_ticked("d", count, u.int_in_range(1..=9)?),
             9 => clock_ended("d"),
             10 => admission(u.int_in_range(1..=9)?, *u.choose(ProducerAdmission::ALL)?),
             11 => producer_ended(u.int_in_range(1..=9)?, *u.choose(ProducerEndReason::ALL)?),
@@ -476,9 +484,9 @@ impl Harness {
                 2 => generators::sample(u)?,
                 _ => self.suitable(u, &request)?,
             };
-            if let Some(on) = self.connections.get_mut(&conn) {
+            if let Some(connection) = self.connections.get_mut(&conn) {
                 if !u.ratio(1, 30)? {
-                    on.flights.remove(&id);
+                    connection.flights.remove(&id);
                 }
             }
             let message = reply_message(id, body);
@@ -563,7 +571,7 @@ impl Harness {
         let open: Vec<ConnId> = self
             .connections
             .iter()
-            .filter(|(_, on)| !on.over)
+            .filter(|(_, connection)| !connection.over)
             .map(|(conn, _)| *conn)
             .collect();
         if open.is_empty() {
@@ -586,8 +594,8 @@ impl Harness {
                     2 => Cause::Lost(reason),
                     _ => Cause::Violation(reason),
                 };
-                if let Some(on) = self.connections.get_mut(&conn) {
-                    on.over = true;
+                if let Some(connection) = self.connections.get_mut(&conn) {
+                    connection.over = true;
                 }
                 self.engine
                     .input(self.time(), Input::Closed { conn, cause });

@@ -61,7 +61,7 @@ fn transfer(u: &mut Unstructured<'_>) -> Result<()> {
         }
         let total = *first.get_or_insert(part.total_bytes);
         let end = (taken as u64).saturating_add(part.chunk.len() as u64);
-        let fine = to == id
+        let valid = to == id
             && part.total_bytes == total
             && (1..=TRANSFER_LIMIT as u64).contains(&total)
             && part.offset == taken as u64
@@ -69,7 +69,7 @@ fn transfer(u: &mut Unstructured<'_>) -> Result<()> {
             && end <= total;
         assert_eq!(reassembler.received(), taken);
         let pushed = reassembler.push(to, &part);
-        if !fine {
+        if !valid {
             assert!(pushed.is_err(), "{part:?} of {total} at {taken} was taken");
             return Ok(());
         }

@@ -73,14 +73,14 @@ fn check_input(frame: &[u8], schema: &Arc<RowSchema>) -> bool {
     let (key, values) = (cells(&rows, Part::BranchKey), cells(&rows, Part::Rows));
     assert_eq!(rows.has_key(), schema.branch.is_some());
     let key_cells = key.first().map(Vec::as_slice);
-    if let Ok(again) = encode_rows(rows.subscription(), &newest(), key_cells, &values) {
-        let again = check(&again, schema).expect("re-encoded rows must stay valid");
+    if let Ok(reencoded) = encode_rows(rows.subscription(), &newest(), key_cells, &values) {
+        let reencoded = check(&reencoded, schema).expect("re-encoded rows must stay valid");
         assert_eq!(
-            format!("{:?}", cells(&again, Part::Rows)),
+            format!("{:?}", cells(&reencoded, Part::Rows)),
             format!("{values:?}")
         );
         assert_eq!(
-            format!("{:?}", cells(&again, Part::BranchKey)),
+            format!("{:?}", cells(&reencoded, Part::BranchKey)),
             format!("{key:?}")
         );
     }
@@ -123,8 +123,8 @@ pub fn run(data: &[u8]) {
         let _ = generate(&mut Unstructured::new(rest));
         return;
     }
-    if let Some((described, frame)) = rest.split_at_checked(usize::from(*length)) {
-        if let Ok(schema) = generators::schema(&mut Unstructured::new(described)) {
+    if let Some((schema_input, frame)) = rest.split_at_checked(usize::from(*length)) {
+        if let Ok(schema) = generators::schema(&mut Unstructured::new(schema_input)) {
             check_input(frame, &Arc::new(schema));
         }
     }

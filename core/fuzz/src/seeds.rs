@@ -25,13 +25,13 @@ pub const TARGETS: &[(&str, fn() -> Vec<Vec<u8>>)] = &[
     ("publish", published),
     ("lang", statements),
     ("abi", || {
-        crate::abi::scenes().chain(noise(0..60, 4000)).collect()
+        crate::abi::scenarios().chain(noise(0..60, 4000)).collect()
     }),
     ("engine", || noise(0..100, 500)),
 ];
 
 /// The seeds of one target.
-pub fn of(target: &str) -> Vec<Vec<u8>> {
+pub fn for_target(target: &str) -> Vec<Vec<u8>> {
     let mut targets = TARGETS.iter().filter(|(name, _)| *name == target);
     targets.next().map_or_else(Vec::new, |(_, seeds)| seeds())
 }
@@ -61,10 +61,10 @@ pub fn bytes(number: u64, length: usize) -> Vec<u8> {
     words.flat_map(u64::to_le_bytes).take(length).collect()
 }
 
-fn noise(numbers: std::ops::Range<u64>, longest: usize) -> Vec<Vec<u8>> {
+fn noise(numbers: std::ops::Range<u64>, max_len: usize) -> Vec<Vec<u8>> {
     let count = numbers.end as usize;
     numbers
-        .map(|number| bytes(number, longest * (number as usize + 1) / count))
+        .map(|number| bytes(number, max_len * (number as usize + 1) / count))
         .collect()
 }
 
@@ -76,7 +76,7 @@ fn tagged(tag: usize, rest: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Keeps the first samples of each kind, then every sixteenth.
-fn chosen<K: Eq + Hash>(kinds: &mut HashMap<K, usize>, kind: K) -> bool {
+fn should_keep<K: Eq + Hash>(kinds: &mut HashMap<K, usize>, kind: K) -> bool {
     let count = kinds.entry(kind).or_default();
     *count += 1;
     *count <= 24 || (*count).is_multiple_of(16)
@@ -89,7 +89,7 @@ fn server() -> Vec<Vec<u8>> {
             ServerBody::Reply(reply) => Some(discriminant(&reply.body)),
             _ => None,
         };
-        if !chosen(&mut kinds, (discriminant(&message.body), reply)) {
+        if !should_keep(&mut kinds, (discriminant(&message.body), reply)) {
             continue;
         }
         frames.push(encode_server(&message).unwrap());
@@ -107,7 +107,7 @@ fn client() -> Vec<Vec<u8>> {
 fn archives() -> Vec<Vec<u8>> {
     fn frames<T: Sample>(encode: fn(&T) -> Result<Vec<u8>, EncodeError>) -> Vec<Vec<u8>> {
         let mut kinds = HashMap::new();
-        let messages = T::all().filter(|_| chosen(&mut kinds, ()));
+        let messages = T::all().filter(|_| should_keep(&mut kinds, ()));
         messages.map(|message| encode(&message).unwrap()).collect()
     }
     [
@@ -122,7 +122,7 @@ fn archives() -> Vec<Vec<u8>> {
 }
 
 /// Generator input for a schema and for its values.
-fn described(number: u64) -> (Vec<u8>, Vec<u8>) {
+fn generator_inputs(number: u64) -> (Vec<u8>, Vec<u8>) {
     let mut all = bytes(number, 2048);
     let rest = all.split_off(40);
     (all, rest)
@@ -131,8 +131,8 @@ fn described(number: u64) -> (Vec<u8>, Vec<u8>) {
 fn rows() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for number in 0..200 {
-        let (described, rest) = described(number);
-        let schema = generators::schema(&mut Unstructured::new(&described)).unwrap();
+        let (schema_input, rest) = generator_inputs(number);
+        let schema = generators::schema(&mut Unstructured::new(&schema_input)).unwrap();
         let u = &mut Unstructured::new(&rest);
         let handle = SubscriptionHandle {
             name: "s".into(),
@@ -145,14 +145,14 @@ fn rows() -> Vec<Vec<u8>> {
         let rows: Vec<_> = (0..number % 4)
             .map(|_| generators::cells(u, &schema.fields).unwrap())
             .collect();
-        // A frame holds a row at least.
+        // Encoding fails if there are no rows.
         if let Ok(frame) = encode_rows(
             &handle,
             &nervix_wire::Dialect::default(),
             key.as_deref(),
             &rows,
         ) {
-            seeds.push(tagged(described.len(), &[&described, &frame]));
+            seeds.push(tagged(schema_input.len(), &[&schema_input, &frame]));
         }
         seeds.push(tagged(255, &[&bytes(number, 40 + number as usize)]));
     }
@@ -168,13 +168,13 @@ fn stream(schema: &Arc<RowSchema>, number: u64, values: &[u8]) -> Vec<u8> {
 fn batch() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for number in 0..200 {
-        let (described, rest) = described(number);
+        let (schema_input, rest) = generator_inputs(number);
         let schema = Arc::new(RowSchema {
-            fields: generators::fields(&mut Unstructured::new(&described), false).unwrap(),
+            fields: generators::fields(&mut Unstructured::new(&schema_input), false).unwrap(),
             branch: None,
         });
         let stream = stream(&schema, number, &rest);
-        seeds.push(tagged(described.len(), &[&described, &stream]));
+        seeds.push(tagged(schema_input.len(), &[&schema_input, &stream]));
         seeds.push(tagged(255, &[&bytes(number, 40 + number as usize)]));
     }
     seeds
@@ -201,7 +201,7 @@ fn published() -> Vec<Vec<u8>> {
 
 fn statements() -> Vec<Vec<u8>> {
     let statements = nervix_loopback::fuzz::STATEMENTS;
-    let together = statements.chunks(3).map(|some| some.join(";\n"));
-    let alone = statements.iter().map(|&text| text.to_owned());
-    alone.chain(together).map(String::into_bytes).collect()
+    let scripts = statements.chunks(3).map(|chunk| chunk.join(";\n"));
+    let singles = statements.iter().map(|&text| text.to_owned());
+    singles.chain(scripts).map(String::into_bytes).collect()
 }

@@ -20,7 +20,7 @@ macro_rules! samples {
     ($($target:ident)*) => { $(
         #[test]
         fn $target() {
-            for (number, seed) in (0..).zip(seeds::of(stringify!($target))) {
+            for (number, seed) in (0..).zip(seeds::for_target(stringify!($target))) {
                 nervix_fuzz::$target::run(&seed);
                 for change in 0..MUTATIONS {
                     nervix_fuzz::$target::run(&mutate(&seed, MUTATIONS * number + change));
@@ -34,5 +34,7 @@ samples!(archives batch client engine framing lang publish reassembler rows serv
 
 #[test]
 fn abi_reaches_every_function() {
-    assert!(nervix_fuzz::abi::reach_every_function(&seeds::of("abi")));
+    assert!(nervix_fuzz::abi::reach_every_function(&seeds::for_target(
+        "abi"
+    )));
 }

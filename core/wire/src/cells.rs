@@ -16,7 +16,7 @@ pub(crate) const ROWS: u16 = 6;
 /// The slot of a Cell's kind. The next slot has its value.
 pub(crate) const CELL: u16 = 4;
 /// The slot of the only field of a Row, a BranchKey or a cell value.
-pub(crate) const ONLY: u16 = 4;
+pub(crate) const SOLE_FIELD: u16 = 4;
 
 /// Kinds of cells, in the order of the union CellValue.
 #[allow(clippy::enum_variant_names)]
@@ -147,7 +147,13 @@ pub(crate) fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
 /// Reads a verified cell. Returns `None` if its kind is undeclared or a float is absent (F-4).
 pub(crate) fn read_cell(bytes: &[u8], cell: usize) -> Option<RawCell> {
     let kind = Kind::from_tag(*bytes.get(field(bytes, cell, CELL)?)?)?;
-    let at = || field(bytes, follow(bytes, field(bytes, cell, CELL + 2)?)?, ONLY);
+    let at = || {
+        field(
+            bytes,
+            follow(bytes, field(bytes, cell, CELL + 2)?)?,
+            SOLE_FIELD,
+        )
+    };
     let value = match kind {
         Kind::NullCell | Kind::RedactedCell => 0,
         Kind::StringCell | Kind::BytesCell | Kind::ListCell => {
@@ -190,7 +196,7 @@ struct SingleField<T, const REQUIRED: bool = true>(PhantomData<T>);
 impl<T: Verifiable, const REQUIRED: bool> Verifiable for SingleField<T, REQUIRED> {
     fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
         v.visit_table(at)?
-            .visit_field::<T>("value", ONLY, REQUIRED)?
+            .visit_field::<T>("value", SOLE_FIELD, REQUIRED)?
             .finish();
         Ok(())
     }

@@ -38,15 +38,19 @@ impl Frame {
     ) -> Self {
         let mut buffer = buffers::with_capacity(len.saturating_add(ALIGNMENT));
         let address = buffer.as_ptr() as usize;
-        let past = address.wrapping_add(aligned) % ALIGNMENT;
-        let lead = if past == 0 { 0 } else { ALIGNMENT - past };
-        buffer.resize(lead, 0);
+        let remainder = address.wrapping_add(aligned) % ALIGNMENT;
+        let padding = if remainder == 0 {
+            0
+        } else {
+            ALIGNMENT - remainder
+        };
+        buffer.resize(padding, 0);
         for chunk in chunks {
             buffer.extend_from_slice(chunk);
         }
         // `Bytes` takes over the allocation, so the alignment is preserved.
         Self {
-            bytes: buffers::share(buffer).slice(lead..),
+            bytes: buffers::share(buffer).slice(padding..),
             dialect: Dialect::default(),
         }
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flatbuffers::{ForwardsUOffset, Verifier};
 
 use crate::cells::{
-    read_cell, Batch, Kind, RawCell, RawCells, BATCH, CELL, KEY, ONLY, ROWS, SUBSCRIPTION,
+    read_cell, Batch, Kind, RawCell, RawCells, BATCH, CELL, KEY, ROWS, SOLE_FIELD, SUBSCRIPTION,
 };
 use crate::codec;
 use crate::dialect::Dialect;
@@ -177,7 +177,7 @@ impl RowsFrame {
 
 /// Returns whether scanned cells match a schema.
 fn conforms(bytes: &[u8], schema: &RowSchema, scanned: &ScannedRows) -> bool {
-    let fit = |fields: &[RowField], cells: &RawCells, rows: usize| {
+    let cells_conform = |fields: &[RowField], cells: &RawCells, rows: usize| {
         cells.kinds.len() == fields.len().saturating_mul(rows)
             && columns(fields).iter().enumerate().all(|(index, column)| {
                 let part = index * rows..(index + 1) * rows;
@@ -196,10 +196,10 @@ fn conforms(bytes: &[u8], schema: &RowSchema, scanned: &ScannedRows) -> bool {
     };
     let key = match (&schema.branch, &scanned.key) {
         (None, None) => true,
-        (Some(branch), Some(key)) => fit(&branch.fields, key, 1),
+        (Some(branch), Some(key)) => cells_conform(&branch.fields, key, 1),
         _ => false,
     };
-    key && fit(&schema.fields, &scanned.cells, scanned.rows)
+    key && cells_conform(&schema.fields, &scanned.cells, scanned.rows)
 }
 
 fn nonconforming(message: impl Into<String>) -> Violation {
@@ -249,7 +249,7 @@ fn field_kind(field_type: &FieldType) -> Kind {
 fn cells(bytes: &[u8], row: usize) -> impl ExactSizeIterator<Item = usize> + '_ {
     tables(
         bytes,
-        field(bytes, row, ONLY).and_then(|at| follow(bytes, at)),
+        field(bytes, row, SOLE_FIELD).and_then(|at| follow(bytes, at)),
     )
 }
 
@@ -356,12 +356,12 @@ fn check_elements(
 }
 
 /// Returns the `N` least significant bytes.
-fn low<const N: usize>(value: u64) -> [u8; N] {
+fn low_bytes<const N: usize>(value: u64) -> [u8; N] {
     value.to_le_bytes().first_chunk().copied().unwrap_or([0; N])
 }
 
 /// Returns the contents of a string or bytes cell.
-fn octets(bytes: &[u8], cell: RawCell) -> &[u8] {
+fn cell_bytes(bytes: &[u8], cell: RawCell) -> &[u8] {
     let (first, length) = cell.entries();
     let contents = bytes
         .get(first..)
@@ -374,24 +374,24 @@ fn read(bytes: &[u8], cell: RawCell) -> CellRef<'_> {
     match cell.kind {
         Kind::NullCell => CellRef::Null,
         Kind::RedactedCell => CellRef::Redacted,
-        Kind::U8Cell => CellRef::U8(u8::from_le_bytes(low(value))),
-        Kind::I8Cell => CellRef::I8(i8::from_le_bytes(low(value))),
-        Kind::U16Cell => CellRef::U16(u16::from_le_bytes(low(value))),
-        Kind::I16Cell => CellRef::I16(i16::from_le_bytes(low(value))),
-        Kind::U32Cell => CellRef::U32(u32::from_le_bytes(low(value))),
-        Kind::I32Cell => CellRef::I32(i32::from_le_bytes(low(value))),
-        Kind::U64Cell => CellRef::U64(u64::from_le_bytes(low(value))),
-        Kind::I64Cell => CellRef::I64(i64::from_le_bytes(low(value))),
-        Kind::F32Cell => CellRef::F32(f32::from_le_bytes(low(value))),
-        Kind::F64Cell => CellRef::F64(f64::from_le_bytes(low(value))),
+        Kind::U8Cell => CellRef::U8(u8::from_le_bytes(low_bytes(value))),
+        Kind::I8Cell => CellRef::I8(i8::from_le_bytes(low_bytes(value))),
+        Kind::U16Cell => CellRef::U16(u16::from_le_bytes(low_bytes(value))),
+        Kind::I16Cell => CellRef::I16(i16::from_le_bytes(low_bytes(value))),
+        Kind::U32Cell => CellRef::U32(u32::from_le_bytes(low_bytes(value))),
+        Kind::I32Cell => CellRef::I32(i32::from_le_bytes(low_bytes(value))),
+        Kind::U64Cell => CellRef::U64(u64::from_le_bytes(low_bytes(value))),
+        Kind::I64Cell => CellRef::I64(i64::from_le_bytes(low_bytes(value))),
+        Kind::F32Cell => CellRef::F32(f32::from_le_bytes(low_bytes(value))),
+        Kind::F64Cell => CellRef::F64(f64::from_le_bytes(low_bytes(value))),
         Kind::BoolCell => CellRef::Bool(value != 0),
-        Kind::DatetimeCell => CellRef::Datetime(i64::from_le_bytes(low(value))),
-        Kind::DurationCell => CellRef::Duration(i64::from_le_bytes(low(value))),
+        Kind::DatetimeCell => CellRef::Datetime(i64::from_le_bytes(low_bytes(value))),
+        Kind::DurationCell => CellRef::Duration(i64::from_le_bytes(low_bytes(value))),
         // The verifier has already checked the UTF-8.
         Kind::StringCell => {
-            CellRef::String(std::str::from_utf8(octets(bytes, cell)).unwrap_or_default())
+            CellRef::String(std::str::from_utf8(cell_bytes(bytes, cell)).unwrap_or_default())
         }
-        Kind::BytesCell => CellRef::Bytes(octets(bytes, cell)),
+        Kind::BytesCell => CellRef::Bytes(cell_bytes(bytes, cell)),
         Kind::ListCell => CellRef::List(ListRef::new(bytes, cell)),
     }
 }
@@ -563,12 +563,12 @@ impl<'a> Cells<'a> {
 
     /// Yields scalars as little-endian bytes, with zero for absent values.
     pub fn fixed<const N: usize>(&self) -> impl ExactSizeIterator<Item = [u8; N]> + '_ {
-        self.values.iter().map(|value| low(*value))
+        self.values.iter().map(|value| low_bytes(*value))
     }
 
     /// Yields string or bytes contents, with an empty slice for absent values.
-    pub fn octets(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + '_ {
-        self.raw().map(|cell| octets(self.bytes, cell))
+    pub fn byte_slices(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + '_ {
+        self.raw().map(|cell| cell_bytes(self.bytes, cell))
     }
 
     /// Yields the length of each string, bytes or list value, with 0 for absent values.
@@ -793,7 +793,7 @@ pub fn encode_rows(
 fn write_row(encoder: &mut Encoder, cells: &[CellValue]) -> Result<Offset, EncodeError> {
     encoder.table(|e| {
         let cells = e.each(cells, |e, cell| e.table(|e| Ok([(CELL, cell.write(e)?)])))?;
-        Ok([(ONLY, Value::Offset(cells))])
+        Ok([(SOLE_FIELD, Value::Offset(cells))])
     })
 }
 

@@ -262,7 +262,7 @@ impl Walk<'_> {
         let at = value.wrapping_add(layout.field);
         (at & (layout.width - 1) == 0).then_some(())?;
         let value = match kind {
-            Kind::StringCell | Kind::BytesCell => self.octets(at, kind == Kind::StringCell)?,
+            Kind::StringCell | Kind::BytesCell => self.varlen(at, kind == Kind::StringCell)?,
             Kind::ListCell => self.list(at, depth)?,
             _ => number(self.bytes, at, layout.width)?,
         };
@@ -310,7 +310,7 @@ impl Walk<'_> {
 
     /// Verifies the string or bytes referenced at `at`, and returns the packed position and length.
     #[inline(never)]
-    fn octets(&mut self, at: usize, is_text: bool) -> Option<u64> {
+    fn varlen(&mut self, at: usize, is_text: bool) -> Option<u64> {
         let vector = self.follow(at)?;
         let count = u32::from_le_bytes(self.array(vector)?);
         let first = vector.checked_add(4)?;

@@ -11,5 +11,5 @@ from tests.support.programs import run_python
 
 @pytest.mark.rule("F-1", "CF-2")
 def test_generated_code_is_current(root: Path) -> None:
-    done = run_python(str(root / "tools" / "codegen" / "wire_generate.py"), "--check")
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = run_python(str(root / "tools" / "codegen" / "wire_generate.py"), "--check")
+    assert result.returncode == 0, result.stdout + result.stderr

@@ -300,13 +300,17 @@ def test_open_requests_carry_fields_and_credit(
     tapped: tuple[LoopbackNode, Tap],
 ) -> None:
     node, tap = tapped
-    described = "id U64, note STRING OPTIONAL, tags VEC<ARRAY<I16, 2>>, secret BYTES SENSITIVE"
+    declarations = "id U64, note STRING OPTIONAL, tags VEC<ARRAY<I16, 2>>, secret BYTES SENSITIVE"
     with connect(node, tap.uri) as session:
         opens: list[Callable[..., object]] = [session.open_producer, session.open_consumer]
         for call in opens:
             with pytest.raises(nervix_ffi.RejectedError):
                 call(
-                    "nothing", described, credit_batches=7, credit_bytes=3 << 20, timeout=TIMEOUT_S
+                    "nothing",
+                    declarations,
+                    credit_batches=7,
+                    credit_bytes=3 << 20,
+                    timeout=TIMEOUT_S,
                 )
     bodies = {
         name: body

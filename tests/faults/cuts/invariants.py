@@ -218,24 +218,26 @@ def check_gaps(host: Host) -> None:
             for request in requests(host)
             if opens_resource(request, resource, host.domain) and request["step"] > resource.opened
         }
-        least = sum(resource in fault.resources for fault in cuts)
+        minimum = sum(resource in fault.resources for fault in cuts)
         # A cut during an open, a close or a recovery may or may not cause a gap.
         edges = (
             sum(resource.opened <= fault.step <= (resource.closing or fault.step) for fault in cuts)
-            - least
+            - minimum
         )
         if resource.kind == "transaction":
             assert resource.gaps == 0
         elif resource.kind == "subscription":
             # A redirect also causes a gap. A second loss before reopening extends the same gap.
-            assert max(least, bool(reopened)) <= resource.gaps <= len(reopened) + least + edges, (
+            assert (
+                max(minimum, bool(reopened)) <= resource.gaps <= len(reopened) + minimum + edges
+            ), (
                 resource,
                 reopened,
-                least,
+                minimum,
                 edges,
             )
         else:
-            assert least <= resource.gaps <= least + edges, (resource, least, edges)
+            assert minimum <= resource.gaps <= minimum + edges, (resource, minimum, edges)
 
 
 def check_row_continuity(host: Host, processed: list[int]) -> None:

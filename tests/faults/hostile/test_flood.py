@@ -43,9 +43,9 @@ MIB = 1 << 20
 #: Limits on unread data, per subscription and per session.
 SUBSCRIPTION_BYTES, SESSION_BYTES = 32 * MIB, 64 * MIB
 #: Receive buffers: the window, a frame's chunks and assembled copy, and its cell index.
-RECEIVING = 2 * MIB + 2 * 4 * MIB + 2 * 4 * MIB
+RECEIVE_BUFFER_BYTES = 2 * MIB + 2 * 4 * MIB + 2 * 4 * MIB
 #: Memory retained by the allocators.
-ALLOWANCE = 32 * MIB
+SLACK_BYTES = 32 * MIB
 
 GRAPH = (
     endpoints.GRAPH
@@ -90,12 +90,12 @@ def latest_session_id(node: LoopbackNode) -> int:
 
 @contextmanager
 def flood(
-    node: LoopbackNode, frames: list[bytes], session: int | None = None, **more: Any
+    node: LoopbackNode, frames: list[bytes], session: int | None = None, **options: Any
 ) -> Iterator[dict[str, Any]]:
     """Flood a session during the block. The yielded dict receives the totals on exit."""
     number = latest_session_id(node) if session is None else session
     node.control(
-        "flood_frames", session=number, frames=[encoded(frame) for frame in frames], **more
+        "flood_frames", session=number, frames=[encoded(frame) for frame in frames], **options
     )
     sent: dict[str, Any] = {}
     yield sent
@@ -117,7 +117,7 @@ def handle(name: str, generation: int) -> tuple[str, dict[str, Any]]:
     return ("SubscriptionHandle", {"name": name, "generation": generation})
 
 
-def lost(name: str, generation: int, rows: int) -> bytes:
+def lost_frame(name: str, generation: int, rows: int) -> bytes:
     return server_frame(
         (
             "SubscriptionDeliveryLost",
@@ -126,7 +126,7 @@ def lost(name: str, generation: int, rows: int) -> bytes:
     )
 
 
-def skipped(name: str, generation: int, rows: int, message: str = "no time") -> bytes:
+def skipped_frame(name: str, generation: int, rows: int, message: str = "no time") -> bytes:
     fields = {
         "subscription": handle(name, generation),
         "cause": 1,
@@ -136,7 +136,7 @@ def skipped(name: str, generation: int, rows: int, message: str = "no time") -> 
     return server_frame(("SubscriptionRowsSkipped", fields))
 
 
-def ended(name: str, generation: int) -> bytes:
+def ended_frame(name: str, generation: int) -> bytes:
     return server_frame(
         (
             "SubscriptionEnded",
@@ -151,9 +151,9 @@ def unmatched_frames() -> list[bytes]:
     for number in range(300):
         unknown = 1_000_000 + number
         frames += [
-            lost(f"unknown{number}", unknown, 1),
-            skipped(f"unknown{number}", unknown, 1),
-            ended(f"unknown{number}", unknown),
+            lost_frame(f"unknown{number}", unknown, 1),
+            skipped_frame(f"unknown{number}", unknown, 1),
+            ended_frame(f"unknown{number}", unknown),
             rows_frame(f"unknown{number}", unknown, [[cell("U32Cell", value=1)]]),
             server_frame(
                 ("ProducerAdmissionChanged", {"producer": unknown, "admission": number % 2})
@@ -229,7 +229,9 @@ def test_replies_arrive_during_unread_flood(node: LoopbackNode, size: int) -> No
         producer = session.open_producer("quick", endpoints.FIELDS, timeout=TIMEOUT_S)
         clock = session.attach_clock("beat", timeout=TIMEOUT_S)
         frame = sized_frame(subscription, size)
-        with growth_below(SUBSCRIPTION_BYTES + RECEIVING + ALLOWANCE, f"frames of {size} bytes"):
+        with growth_below(
+            SUBSCRIPTION_BYTES + RECEIVE_BUFFER_BYTES + SLACK_BYTES, f"frames of {size} bytes"
+        ):
             with flood(node, [frame], tick="beat", generation=1, after=10) as sent:
                 check_replies(session, producer)
                 wait(node, frames={"in": {"UnsubscribeRequest": 1}})
@@ -251,7 +253,10 @@ def test_unmatched_frames_use_bounded_memory(node: LoopbackNode) -> None:
     with connect(node) as session:
         producer = session.open_producer("quick", endpoints.FIELDS, timeout=TIMEOUT_S)
         frames = unmatched_frames()
-        with growth_below(RECEIVING + ALLOWANCE, "unmatched frames"), flood(node, frames):
+        with (
+            growth_below(RECEIVE_BUFFER_BYTES + SLACK_BYTES, "unmatched frames"),
+            flood(node, frames),
+        ):
             check_replies(session, producer)
             wait(node, frames={"out": {"Injected": 2 * len(frames)}})
         with pytest.raises(DeadlineError):
@@ -268,7 +273,9 @@ def test_subscriptions_share_session_limit(node: LoopbackNode) -> None:
         subscriptions = [session.subscribe("readings") for _ in range(12)]
         frames = [sized_frame(subscription, 64 << 10) for subscription in subscriptions]
         with (
-            growth_below(SESSION_BYTES + RECEIVING + ALLOWANCE, "twelve subscriptions"),
+            growth_below(
+                SESSION_BYTES + RECEIVE_BUFFER_BYTES + SLACK_BYTES, "twelve subscriptions"
+            ),
             flood(node, frames),
         ):
             wait(node, frames={"out": {"Injected": 7000}})
@@ -285,8 +292,8 @@ def test_loss_counts_add_up(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         assert subscription.generation is not None
         kinds = [
-            lost("s", subscription.generation, 3),
-            skipped("s", subscription.generation, 5),
+            lost_frame("s", subscription.generation, 3),
+            skipped_frame("s", subscription.generation, 5),
             sized_frame(subscription, 300),
         ]
         node.control(
@@ -345,7 +352,7 @@ def test_flood_does_not_starve_other_sessions(node: LoopbackNode) -> None:
         for task in Path("/proc/self/task").iterdir()
         if "nervix-client" in (task / "comm").read_text()
     ]
-    assert len(threads) <= 2 + 8  # The two that serve all sessions, and those of name resolution.
+    assert len(threads) <= 2 + 8  # Two I/O threads, plus the DNS resolver pool.
 
 
 @pytest.mark.unix
@@ -355,7 +362,9 @@ def test_reading_flood_uses_bounded_memory(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         frame = sized_frame(subscription, 64 << 10)
         with (
-            growth_below(SUBSCRIPTION_BYTES + RECEIVING + ALLOWANCE, "a host that reads"),
+            growth_below(
+                SUBSCRIPTION_BYTES + RECEIVE_BUFFER_BYTES + SLACK_BYTES, "a host that reads"
+            ),
             flood(node, [frame]),
         ):
             read = 0
@@ -398,14 +407,14 @@ def test_stalled_peer_applies_backpressure(
 
         def work(_: int) -> None:
             for _ in range(8):
-                began = time.monotonic()
+                started_at = time.monotonic()
                 try:
                     submitted.append(producer.submit(batch, timeout=0.2))
                 except DeadlineError:
-                    slowest[0] = max(slowest[0], time.monotonic() - began)
+                    slowest[0] = max(slowest[0], time.monotonic() - started_at)
 
         # Each batch that has credit waits as a frame, and its bytes are kept for its outcome.
-        with growth_below(2 * 16 * MIB + ALLOWANCE, "batches for a stalled peer"):
+        with growth_below(2 * 16 * MIB + SLACK_BYTES, "batches for a stalled peer"):
             run_in_threads(8, work)
         assert 0 < slowest[0] < 0.2 + MAX_LATENCY_S
         assert len(submitted) == capacity

@@ -116,10 +116,10 @@ def test_existing_wakeup_fd_receives_signals(node: LoopbackNode) -> None:
 @pytest.mark.parametrize("seconds", [0.0, 0.05, 0.3])
 def test_timeout_leaves_session_usable(node: LoopbackNode, seconds: float) -> None:
     with connect(node) as session:
-        began = time.monotonic()
+        started_at = time.monotonic()
         with pytest.raises(nervix_ffi.DeadlineError):
             session.next_event(timeout=seconds)
-        elapsed = time.monotonic() - began
+        elapsed = time.monotonic() - started_at
         print(f"a timeout of {seconds} s took {elapsed:.3f} s")
         assert seconds <= elapsed < seconds + MAX_LATENCY_S
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
@@ -136,9 +136,9 @@ def test_exit_while_daemon_threads_are_blocked_in_calls() -> None:
         )
         expect_line(process, "BLOCKED")
         wait(node, held=1)
-        began = time.monotonic()
+        started_at = time.monotonic()
         assert finish(process) == ("", "")
-        print(f"exit took {time.monotonic() - began:.3f} s")
+        print(f"exit took {time.monotonic() - started_at:.3f} s")
         assert process.returncode == 0
         wait(node, sessions={"exactly": 0})
         assert counts(node)["sessions"]["ended"]["end_stream"] == 0

@@ -25,11 +25,11 @@ if child == 0:
         lambda: execution.run(),
         lambda: session.prepare("SHOW CLUSTER STATUS;"),
     ):
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
             call()
         except nervix_ffi.ClosedError:
-            assert time.monotonic() - began < 1
+            assert time.monotonic() - started_at < 1
         else:
             print("an old handle answered", flush=True)
     session.close()

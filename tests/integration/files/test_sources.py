@@ -167,7 +167,7 @@ def test_named_pipes(tmp_path: Path, file_format: str) -> None:
 
 
 @pytest.mark.unix
-def test_a_pause_in_a_non_blocking_pipe_is_not_its_end() -> None:
+def test_pause_in_a_non_blocking_pipe_is_not_its_end() -> None:
     class SlowPipe(io.FileIO):
         """Receives its last bytes only when a read would wait for them."""
 
@@ -195,7 +195,7 @@ def test_wrapped_streams() -> None:
 
 
 @pytest.mark.unix
-def test_a_linked_folder_is_not_loaded_twice(lake: Path) -> None:
+def test_linked_folder_is_not_loaded_twice(lake: Path) -> None:
     (lake / "latest").symlink_to("s=01")
     with pytest.raises(InvalidArgumentError):
         read(lake, FIELDS)
@@ -231,7 +231,7 @@ def test_ignore_extra_does_not_hide_wrong_names(
             assert read(source, fields, **options) == [{"n": None, "s": "lamp"}]
 
 
-def test_a_pandas_index_in_metadata_does_not_become_nulls(tmp_path: Path) -> None:
+def test_pandas_index_in_metadata_does_not_become_nulls(tmp_path: Path) -> None:
     frame = pd.DataFrame({"n": [2, 1]}, pd.RangeIndex(7, 9, name="ID"))
     table, fields = pa.Table.from_pandas(frame), "n I64, id I64 OPTIONAL"
     pq.write_table(table[1:], tmp_path / "a.parquet")
@@ -254,12 +254,12 @@ def test_invalid_utf8_in_parquet_has_a_row(tmp_path: Path, max_rows: int) -> Non
     assert (error.row, error.column) == (40, "s")
 
 
-def test_a_polars_type_that_arrow_lacks_has_a_column() -> None:
+def test_polars_type_that_arrow_lacks_has_a_column() -> None:
     frame = pl.DataFrame({"s": ["a"], "n": pl.Series([1], dtype=pl.Int128)})
     assert refusal(frame, FIELDS).column == refusal(frame.lazy(), FIELDS).column == "n"
 
 
-def test_a_damaged_parquet_page_header_loses_no_rows(tmp_path: Path) -> None:
+def test_damaged_parquet_page_header_loses_no_rows(tmp_path: Path) -> None:
     path = tmp_path / "a.parquet"
     pq.write_table(pa.table({"n": [1, 2]}), path, write_page_checksum=True)
     content = bytearray(path.read_bytes())
@@ -319,7 +319,7 @@ def test_skipping_and_batch_limits_across_files(tmp_path: Path, file_format: str
     assert refusal(tmp_path, FIELDS, max_bytes=2000).row == 4
 
 
-def test_a_generator_may_reuse_its_objects() -> None:
+def test_generator_may_reuse_its_objects() -> None:
     def rows() -> Iterator[dict[str, Any]]:
         row: dict[str, Any] = {"v": []}
         for row["n"] in range(2):

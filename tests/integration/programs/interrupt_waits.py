@@ -27,9 +27,9 @@ def interrupted(wait_until_blocked, call):
         thread.start()
         call()
     except KeyboardInterrupt:
-        took = time.monotonic() - sent[0]
-        print(f"{took:.3f} s")
-        assert took < 2
+        elapsed = time.monotonic() - sent[0]
+        print(f"{elapsed:.3f} s")
+        assert elapsed < 2
     else:
         raise AssertionError("KeyboardInterrupt was not raised")
     finally:

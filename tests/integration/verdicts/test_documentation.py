@@ -18,7 +18,7 @@ def recipe(root: Path) -> str:
     return (root / "docs" / "recipes" / "verdicts.md").read_text(encoding="utf-8")
 
 
-def test_the_table_has_every_code(root: Path) -> None:
+def test_table_has_every_code(root: Path) -> None:
     rows = re.findall(r"^\| `(\w+)` \| (\w+) \| .+ \|$", recipe(root), re.M)
     transient = dict.fromkeys(
         [refusal.name.lower() for refusal in SubmissionRefusal]

@@ -30,7 +30,7 @@ for thread in threads:
 for number in range(5):
     child = os.fork()
     if child == 0:
-        began = time.monotonic()
+        started_at = time.monotonic()
         for name, call in handles.calls.items():
             try:
                 call(timeout=20)
@@ -39,7 +39,7 @@ for number in range(5):
             print(f"{name} returned in the child", flush=True)
         handles.check_views()
         handles.session.close()
-        if time.monotonic() - began > 10:
+        if time.monotonic() - started_at > 10:
             print("something waited in the child", flush=True)
         with nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30) as own:
             assert own.execute("SHOW CLUSTER STATUS;", timeout=30).completed

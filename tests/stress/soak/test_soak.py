@@ -43,6 +43,6 @@ from tests.support.programs import run_python
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="needs /proc")
 def test_short_soak() -> None:
     """Use a subprocess, so that other tests do not affect the leak checks."""
-    done = run_python("-m", "tests.stress.soak", "--duration", "20", "--seed", "1")
-    print(done.stdout)
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = run_python("-m", "tests.stress.soak", "--duration", "20", "--seed", "1")
+    print(result.stdout)
+    assert result.returncode == 0, result.stdout + result.stderr

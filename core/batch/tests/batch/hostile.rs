@@ -48,13 +48,13 @@ fn quietly<T>(run: impl FnOnce() -> T) -> T {
     // Silence the panics of arrow-rs on invalid input.
     static QUIET: std::sync::Once = std::sync::Once::new();
     QUIET.call_once(|| {
-        let usual = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             let ours = panic
                 .location()
                 .is_none_or(|location| !location.file().contains("arrow"));
             if ours {
-                usual(panic);
+                previous_hook(panic);
             }
         }));
     });

@@ -98,9 +98,9 @@ fn joined(list: &[String]) -> String {
 /// Formats each cell of a level losslessly.
 fn cells(batch: &Batch, column: usize, level: usize) -> Vec<String> {
     let field_type = &batch.schema().fields[column].field_type;
-    let here = levels(field_type).nth(level).unwrap();
+    let level_type = levels(field_type).nth(level).unwrap();
     let count = batch.cells(column, level).unwrap();
-    match &here.shape {
+    match &level_type.shape {
         FieldTypeShape::ListFieldType(_) => {
             let offsets = batch.offsets(column, level).unwrap();
             assert_eq!((offsets.len(), offsets[0]), (count + 1, 0));
@@ -147,7 +147,7 @@ pub fn snapshot(batch: &Batch) -> Vec<Column> {
         let rows = states
             .iter()
             .zip(cells)
-            .map(|(there, cell)| there.then_some(cell))
+            .map(|(valid, cell)| valid.then_some(cell))
             .collect();
         Column { states, rows }
     };

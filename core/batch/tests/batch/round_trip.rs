@@ -54,8 +54,8 @@ proptest! {
         // Written again from its columns, it is the same stream.
         let columns: Vec<_> =
             read.to_arrow().unwrap().columns().iter().map(|one| one.to_data()).collect();
-        let again = Batch::copy_from(Arc::clone(built.schema()), built.rows(), &columns).unwrap();
-        prop_assert_eq!(again.stream().unwrap(), &stream);
+        let copy = Batch::copy_from(Arc::clone(built.schema()), built.rows(), &columns).unwrap();
+        prop_assert_eq!(copy.stream().unwrap(), &stream);
     }
 
     #[test]

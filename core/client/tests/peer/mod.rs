@@ -287,7 +287,7 @@ pub(crate) struct Peer {
     pub origin: Origin,
     seen: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
     connections: Arc<AtomicUsize>,
-    over: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
     listening: Option<JoinHandle<()>>,
 }
 
@@ -297,11 +297,11 @@ impl Peer {
         let port = listener.local_addr().unwrap().port();
         let seen = Arc::new(Mutex::new(Vec::new()));
         let connections = Arc::new(AtomicUsize::new(0));
-        let over = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::new(AtomicBool::new(false));
         let listening = {
-            let (seen, connections, over) = (seen.clone(), connections.clone(), over.clone());
+            let (seen, connections, stopped) = (seen.clone(), connections.clone(), stopped.clone());
             std::thread::spawn(move || {
-                listen(&listener, &seen, &connections, &over, Arc::new(script))
+                listen(&listener, &seen, &connections, &stopped, Arc::new(script))
             })
         };
         let origin = Origin {
@@ -313,7 +313,7 @@ impl Peer {
             origin,
             seen,
             connections,
-            over,
+            stopped,
             listening: Some(listening),
         }
     }
@@ -349,7 +349,7 @@ impl Peer {
 impl Drop for Peer {
     /// Joins the scripts and propagates their panics. Drop all sessions first.
     fn drop(&mut self) {
-        self.over.store(true, Ordering::SeqCst);
+        self.stopped.store(true, Ordering::SeqCst);
         let address = SocketAddr::from(([127, 0, 0, 1], self.origin.port));
         let _ = TcpStream::connect(address);
         let ended = self.listening.take().map(JoinHandle::join);
@@ -363,13 +363,13 @@ fn listen(
     listener: &TcpListener,
     seen: &Arc<Mutex<Vec<(usize, ClientMessage)>>>,
     connections: &AtomicUsize,
-    over: &AtomicBool,
+    stopped: &AtomicBool,
     script: Arc<impl Fn(&mut Conn) + Send + Sync + 'static>,
 ) {
     let mut scripts = Vec::new();
     loop {
         let (socket, _) = listener.accept().unwrap();
-        if over.load(Ordering::SeqCst) {
+        if stopped.load(Ordering::SeqCst) {
             break;
         }
         socket.set_nodelay(true).unwrap();

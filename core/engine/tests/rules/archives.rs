@@ -488,11 +488,11 @@ fn progress_extends_retry_timeout() {
         harness.ends(step, lost(false, transferred_bytes));
         assert!(harness.is_waiting(call), "the transfer made progress");
     }
-    let began = harness.now;
+    let started_at = harness.now;
     while harness.is_waiting(call) {
         let (step, _) = harness.next_step();
         harness.ends(step, lost(false, 8));
-        assert!(harness.now < began + RETRY_TIMEOUT + 2 * SEC);
+        assert!(harness.now < started_at + RETRY_TIMEOUT + 2 * SEC);
         harness.pass(SEC);
     }
     harness.fails(call, ErrorKind::Uncertain);

@@ -235,8 +235,8 @@ fn append_is_recovered_after_transaction_ends() {
     harness.lose(conn);
     let conn = harness.reconnected();
     let (attach, _) = harness.transaction_attach(conn);
-    let over = transaction_in("t", TransactionState::TransactionReverted, 1);
-    harness.reply(conn, attach, transaction_finished(over));
+    let finished = transaction_in("t", TransactionState::TransactionReverted, 1);
+    harness.reply(conn, attach, transaction_finished(finished));
     let (request, again) = harness.command(conn);
     assert_eq!(again, first);
     harness.reply(
@@ -270,9 +270,9 @@ fn selection_is_restored_after_transaction() {
             let call = harness.call(Call::Execute(inside));
             conn = harness.reconnected();
             let (attach, _) = harness.transaction_attach(conn);
-            let mut over = transaction_in("t", TransactionState::TransactionExpired, 0);
-            over.domain = "x".into();
-            harness.reply(conn, attach, transaction_finished(over));
+            let mut finished = transaction_in("t", TransactionState::TransactionExpired, 0);
+            finished.domain = "x".into();
+            harness.reply(conn, attach, transaction_finished(finished));
             assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
             let (call, ..) = harness.execute("REVERT;");
             harness.outcome(call);

@@ -10,7 +10,7 @@ use crate::common::frames::*;
 use crate::common::{MS, SEC};
 use crate::harness::{Harness, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
-fn producing() -> (Harness, ConnId, EndpointId, u64) {
+fn connected_producer() -> (Harness, ConnId, EndpointId, u64) {
     let (mut harness, conn) = Harness::connected();
     let (producer, wire) = harness.producer(conn);
     (harness, conn, producer, wire)
@@ -21,7 +21,7 @@ fn result(harness: &mut Harness, producer: EndpointId, submission: u64) -> Submi
 }
 
 /// Drops the connection and calls the producer. Returns the new connection and its restore request.
-fn restoring(
+fn begin_restoration(
     harness: &mut Harness,
     conn: ConnId,
     producer: EndpointId,
@@ -57,14 +57,14 @@ fn open_reply_must_match_request() {
         |o| o.fields.push(o.fields[0].clone()),
         |o| o.fields[1].nullable = true,
     ];
-    for (which, change) in changes.into_iter().enumerate() {
+    for (index, change) in changes.into_iter().enumerate() {
         let (mut harness, conn) = Harness::connected();
         let call = harness.open(Role::Producer, "orders");
         let (wire, _) = harness.open_ingestor(conn);
         let mut opened = ingestor("d", "orders");
         change(&mut opened);
         harness.reply(conn, wire, producer_opened(opened));
-        assert!(harness.is_reset(conn), "{which}");
+        assert!(harness.is_reset(conn), "{index}");
         harness.fails(call, ErrorKind::Protocol);
     }
 }
@@ -203,7 +203,7 @@ fn frames_right_after_open_are_handled() {
     assert_eq!(
         harness.engine.admission(producer),
         ProducerAdmission::Suspended,
-        "another's"
+        "the frame was for another producer"
     );
     harness.frame(
         conn,
@@ -289,12 +289,12 @@ fn oversized_batch_is_not_sent() {
 // rule: P-4, B-14
 #[test]
 fn credit_is_held_until_outcome_is_taken() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     let first = harness.submit(producer, 1);
     let second = harness.submit(producer, 2);
     assert_ne!(first, second);
-    let (request, of, bytes) = harness.batch(conn);
-    assert_eq!((of, bytes), (wire, content(1)));
+    let (request, target, bytes) = harness.batch(conn);
+    assert_eq!((target, bytes), (wire, content(1)));
     assert_eq!(harness.batch(conn).2, content(2));
     let third = harness.call(Call::Submit(producer, content(3)));
     let fourth = harness.call(Call::Submit(producer, content(4)));
@@ -330,7 +330,7 @@ fn credit_is_held_until_outcome_is_taken() {
 // rule: P-4, B-14
 #[test]
 fn submit_waits_for_credit_past_retry_timeout() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     harness.submit(producer, 1);
     harness.submit(producer, 2);
     harness.all_sent(conn);
@@ -372,7 +372,7 @@ fn byte_credit_is_enforced() {
 // rule: P-4, B-14
 #[test]
 fn release_returns_credit() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let first = harness.submit(producer, 1);
     let second = harness.submit(producer, 2);
     let (one, ..) = harness.batch(conn);
@@ -392,7 +392,7 @@ fn release_returns_credit() {
     assert_eq!(harness.engine.pending(producer), []);
     let call = harness.call(Call::Rejoin(producer, second));
     harness.fails(call, ErrorKind::InvalidArgument);
-    // One is back, the other comes with its outcome.
+    // The first credit is returned now, and the second when its outcome arrives.
     let third = harness.submit(producer, 3);
     let fourth = harness.call(Call::Submit(producer, content(4)));
     assert!(harness.is_waiting(fourth));
@@ -406,7 +406,7 @@ fn release_returns_credit() {
 // rule: P-4, B-14
 #[test]
 fn released_credit_returns_with_outcome() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let first = harness.submit(producer, 1);
     harness.submit(producer, 2);
     let (one, ..) = harness.batch(conn);
@@ -467,11 +467,11 @@ fn terminal_outcomes_are_not_retried() {
             .map(|refusal| (batch_refused(refusal), refused(refusal))),
     );
     for (body, expected) in cases {
-        let (mut harness, conn, producer, _) = producing();
+        let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
         let waiting = harness.call(Call::Rejoin(producer, submission));
         let (request, ..) = harness.batch(conn);
-        assert!(harness.is_waiting(waiting), "receipt is no outcome");
+        assert!(harness.is_waiting(waiting), "no outcome has arrived yet");
         harness.reply(conn, request, body);
         let outcome = harness.submission(waiting);
         assert_eq!(outcome.result, expected);
@@ -487,7 +487,7 @@ fn terminal_outcomes_are_not_retried() {
 #[test]
 fn busy_and_suspended_retry_with_backoff() {
     for refusal in [SubmissionRefusal::Busy, SubmissionRefusal::Suspended] {
-        let (mut harness, conn, producer, _) = producing();
+        let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
         let call = harness.call(Call::Rejoin(producer, submission));
         let (mut request, ..) = harness.batch(conn);
@@ -510,8 +510,11 @@ fn busy_and_suspended_retry_with_backoff() {
             };
             waits.push((harness.now - since) / MS);
         }
-        for (wait, least) in waits.iter().zip([100, 200, 400, 400, 400]) {
-            assert!((least..=least + least / 2 + 2).contains(wait), "{waits:?}");
+        for (wait, minimum) in waits.iter().zip([100, 200, 400, 400, 400]) {
+            assert!(
+                (minimum..=minimum + minimum / 2 + 2).contains(wait),
+                "{waits:?}"
+            );
         }
         harness.reply(conn, request, batch_completed());
         assert_eq!(harness.submission(call).result, SubmissionResult::Completed);
@@ -521,7 +524,7 @@ fn busy_and_suspended_retry_with_backoff() {
 // rule: P-5, P-6
 #[test]
 fn retry_waits_for_admission() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
@@ -536,7 +539,7 @@ fn retry_waits_for_admission() {
 // rule: P-5
 #[test]
 fn retried_batch_keeps_credit() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     harness.submit(producer, 1);
     harness.submit(producer, 2);
     let (request, ..) = harness.batch(conn);
@@ -552,7 +555,7 @@ fn retried_batch_keeps_credit() {
 // rule: P-6, SM-5
 #[test]
 fn suspension_pauses_sending() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     let first = harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
@@ -586,7 +589,7 @@ fn suspension_pauses_sending() {
 // rule: P-6, SM-5
 #[test]
 fn end_reason_decides_restoration() {
-    let over = [
+    let final_reasons = [
         (
             ProducerEndReason::EndpointChanged,
             ReopenReason::ContractChanged,
@@ -604,14 +607,14 @@ fn end_reason_decides_restoration() {
             ReopenReason::ProtocolViolated,
         ),
     ];
-    for (reason, expected) in over {
-        let (mut harness, conn, producer, wire) = producing();
+    for (reason, expected) in final_reasons {
+        let (mut harness, conn, producer, wire) = connected_producer();
         harness.frame(conn, producer_ended(wire, reason));
         assert_reopen_required(&mut harness, producer, expected);
         harness.pass(5 * SEC);
         harness.sends_nothing(conn);
         assert!(!harness.is_reset(conn), "the connection stays open");
-        // Nothing after the last frame.
+        // Frames after the end are ignored.
         harness.frame(conn, admission(wire, ProducerAdmission::Open));
         assert_reopen_required(&mut harness, producer, expected);
     }
@@ -620,7 +623,7 @@ fn end_reason_decides_restoration() {
         ProducerEndReason::ShuttingDown,
         ProducerEndReason::OwnerLost,
     ] {
-        let (mut harness, conn, producer, wire) = producing();
+        let (mut harness, conn, producer, wire) = connected_producer();
         harness.frame(conn, producer_ended(wire, reason));
         assert!(matches!(
             harness.engine.endpoint_state(producer),
@@ -628,28 +631,28 @@ fn end_reason_decides_restoration() {
         ));
         // Restoration needs no call.
         harness.pass(5 * SEC);
-        let (again, open) = harness.open_ingestor(conn);
-        assert_ne!(again, wire, "under a fresh identity");
+        let (new_wire, open) = harness.open_ingestor(conn);
+        assert_ne!(new_wire, wire, "under a fresh identity");
         assert_eq!(open.ingestor, "i");
         assert_eq!(
             harness.engine.endpoint_state(producer),
             EndpointState::Restoring
         );
-        harness.reply(conn, again, producer_opened(ingestor("d", "i")));
+        harness.reply(conn, new_wire, producer_opened(ingestor("d", "i")));
         assert_eq!(
             harness.engine.endpoint_state(producer),
             EndpointState::Active
         );
         harness.submit(producer, 1);
-        let (_, of, _) = harness.batch(conn);
-        assert_eq!(of, again);
+        let (_, target, _) = harness.batch(conn);
+        assert_eq!(target, new_wire);
     }
 }
 
 // rule: P-6, P-5
 #[test]
 fn unsent_batch_is_not_admitted_on_end() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
     let unsent = harness.submit(producer, 1);
     harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
@@ -667,7 +670,7 @@ fn outcome_survives_stopped_wait() {
         (Stop::Cancelled, ErrorKind::Cancelled),
         (Stop::Deadline, ErrorKind::Deadline),
     ] {
-        let (mut harness, conn, producer, _) = producing();
+        let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
         let call = harness.call(Call::Rejoin(producer, submission));
         let (request, ..) = harness.batch(conn);
@@ -687,7 +690,7 @@ fn outcome_survives_stopped_wait() {
 // rule: B-14
 #[test]
 fn stopped_submit_submitted_nothing() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let first = harness.submit(producer, 1);
     harness.submit(producer, 2);
     let (request, ..) = harness.batch(conn);
@@ -707,7 +710,7 @@ fn stopped_submit_submitted_nothing() {
 // rule: P-8, SM-5
 #[test]
 fn close_waits_for_every_outcome_and_its_reply() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     let first = harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
     let close = harness.call(Call::Close(producer));
@@ -730,15 +733,15 @@ fn close_waits_for_every_outcome_and_its_reply() {
     assert_eq!(
         result(&mut harness, producer, first),
         SubmissionResult::Completed,
-        "until it is freed"
+        "outcomes are kept until the producer is freed"
     );
     let again = harness.call(Call::Close(producer));
     assert!(matches!(harness.result(again), Ok(CallResult::Closed)));
     harness.sends_nothing(conn);
 }
 
-/// The next request on the connection, which comes after a wait.
-fn later(harness: &mut Harness, conn: ConnId) -> ClientMessage {
+/// Returns the next request, and checks that it was sent after a backoff.
+fn next_retry(harness: &mut Harness, conn: ConnId) -> ClientMessage {
     let since = harness.now;
     loop {
         if let Some(message) = harness.quiet(conn, 10 * MS).pop() {
@@ -756,7 +759,7 @@ fn busy_close_is_retried() {
         RequestRejection::TooManyRequestsInFlight,
         RequestRejection::ServerBusy,
     ] {
-        let (mut harness, conn, producer, _) = producing();
+        let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
         let (request, ..) = harness.batch(conn);
         let close = harness.call(Call::Close(producer));
@@ -764,7 +767,7 @@ fn busy_close_is_retried() {
         for _ in 0..3 {
             harness.reply(conn, outgoing.request_id, rejected(rejection));
             assert!(harness.is_waiting(close), "the server has not released it");
-            let again = later(&mut harness, conn);
+            let again = next_retry(&mut harness, conn);
             assert_eq!(again.request, outgoing.request);
             assert_ne!(again.request_id, outgoing.request_id);
             outgoing = again;
@@ -800,7 +803,7 @@ fn busy_release_is_retried() {
             outgoing.request_id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
-        outgoing = later(&mut harness, conn);
+        outgoing = next_retry(&mut harness, conn);
     }
     harness.reply(conn, outgoing.request_id, producer_closed());
     assert_eq!(harness.quiet(conn, 5 * SEC), []);
@@ -809,7 +812,7 @@ fn busy_release_is_retried() {
 // rule: P-8
 #[test]
 fn close_of_unknown_producer_succeeds() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let close = harness.call(Call::Close(producer));
     let id = harness.sent(conn).request_id;
     harness.reply(conn, id, producer_not_open());
@@ -819,7 +822,7 @@ fn close_of_unknown_producer_succeeds() {
 // rule: P-8
 #[test]
 fn stopped_close_continues() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let close = harness.call(Call::Close(producer));
     harness.stop(close, Stop::Cancelled);
     harness.fails(close, ErrorKind::Cancelled);
@@ -835,7 +838,7 @@ fn stopped_close_continues() {
 // rule: P-8, T-8
 #[test]
 fn close_outlives_request_timeout() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     harness.submit(producer, 1);
     harness.batch(conn);
     let close = harness.call(Call::Close(producer));
@@ -856,7 +859,7 @@ fn close_outlives_request_timeout() {
 // rule: P-8
 #[test]
 fn freed_producer_is_closed_without_waiting() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     let now = harness.time();
     harness.engine.free_endpoint(now, producer);
     harness.pass(0);
@@ -892,7 +895,7 @@ fn loss_leaves_sent_batches_unknown() {
         result(&mut harness, producer, unsent),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
     );
-    // It was refused, and nothing of it is in the server.
+    // The busy batch was refused, so its outcome is known.
     assert!(matches!(
         result(&mut harness, producer, busy),
         SubmissionResult::NotAdmitted(_)
@@ -909,11 +912,11 @@ fn loss_leaves_sent_batches_unknown() {
     let conn = harness.reconnected();
     let (wire, open) = harness.open_ingestor(conn);
     let wanted = Harness::wanted("orders").batches;
-    assert_eq!(open.max_outstanding_batches, wanted, "what was asked for");
+    assert_eq!(open.max_outstanding_batches, wanted, "the original limit");
     harness.reply(conn, wire, producer_opened(opened));
     harness.submitted(next);
-    let (_, of, bytes) = harness.batch(conn);
-    assert_eq!((of, bytes), (wire, content(4)));
+    let (_, target, bytes) = harness.batch(conn);
+    assert_eq!((target, bytes), (wire, content(4)));
     harness.pass(SEC);
     harness.sends_nothing(conn);
 }
@@ -921,7 +924,7 @@ fn loss_leaves_sent_batches_unknown() {
 // rule: P-8, P-4
 #[test]
 fn restoration_resets_credit() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let mut conn = conn;
     for round in 0..3 {
         let one = harness.submit(producer, round);
@@ -970,8 +973,8 @@ fn changed_endpoint_requires_reopen() {
         (|o| o.max_batch_rows -= 1, ReopenReason::ContractChanged),
     ];
     for (change, reason) in changes {
-        let (mut harness, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
+        let (mut harness, conn, producer, _) = connected_producer();
+        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
         let mut opened = ingestor("d", "i");
         change(&mut opened);
         harness.reply(conn, wire, producer_opened(opened));
@@ -994,7 +997,7 @@ fn changed_endpoint_requires_reopen() {
 // rule: P-8
 #[test]
 fn refused_restoration_is_final_or_retried() {
-    let last = [
+    let final_refusals = [
         (
             ProducerRefusal::DomainNotFound,
             (ReopenReason::EndpointRemoved, None),
@@ -1016,9 +1019,9 @@ fn refused_restoration_is_final_or_retried() {
             (ReopenReason::Refused, Some(OpenRefusal::InvalidLimits)),
         ),
     ];
-    for (refusal, expected) in last {
-        let (mut harness, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
+    for (refusal, expected) in final_refusals {
+        let (mut harness, conn, producer, _) = connected_producer();
+        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
         harness.reply(conn, wire, producer_refused(refusal));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_eq!(harness.engine.reopen_reason(producer), Some(expected));
@@ -1030,8 +1033,8 @@ fn refused_restoration_is_final_or_retried() {
         ProducerRefusal::SessionCapacityExhausted,
         ProducerRefusal::NodeCapacityExhausted,
     ] {
-        let (mut harness, conn, producer, _) = producing();
-        let (conn, call, mut wire, _) = restoring(&mut harness, conn, producer);
+        let (mut harness, conn, producer, _) = connected_producer();
+        let (conn, call, mut wire, _) = begin_restoration(&mut harness, conn, producer);
         let mut waits = Vec::new();
         for _ in 0..4 {
             harness.reply(conn, wire, producer_refused(refusal));
@@ -1056,8 +1059,8 @@ fn refused_restoration_is_final_or_retried() {
 #[test]
 fn invalid_restoration_is_not_retried() {
     for defect in DEFECTS {
-        let (mut harness, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
+        let (mut harness, conn, producer, _) = connected_producer();
+        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
         harness.reply(conn, wire, rejected(defect));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, producer, ReopenReason::ProtocolViolated);
@@ -1069,8 +1072,8 @@ fn invalid_restoration_is_not_retried() {
 #[test]
 fn close_wins_over_restoration_in_flight() {
     for free in [false, true] {
-        let (mut harness, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
+        let (mut harness, conn, producer, _) = connected_producer();
+        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
         if free {
             let now = harness.time();
             harness.engine.free_endpoint(now, producer);
@@ -1104,7 +1107,7 @@ fn close_wins_over_restoration_in_flight() {
 // rule: P-8
 #[test]
 fn detached_close_is_immediate() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let sent = harness.submit(producer, 1);
     harness.all_sent(conn);
     harness.lose(conn);
@@ -1124,7 +1127,7 @@ fn detached_close_is_immediate() {
 // rule: P-8
 #[test]
 fn close_completes_on_loss() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let sent = harness.submit(producer, 1);
     let close = harness.call(Call::Close(producer));
     harness.lose(conn);
@@ -1138,7 +1141,7 @@ fn close_completes_on_loss() {
 // rule: P-8, D-1, D-5
 #[test]
 fn producer_stays_on_retired_exchange() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     let first = harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
@@ -1159,14 +1162,14 @@ fn producer_stays_on_retired_exchange() {
         SubmissionResult::Completed
     );
     harness.submit(producer, 2);
-    let (_, of, _) = harness.batch(conn);
-    assert_eq!(of, wire);
+    let (_, target, _) = harness.batch(conn);
+    assert_eq!(target, wire);
     harness.sends_nothing(next);
     assert_eq!(
         harness.engine.endpoint_state(producer),
         EndpointState::Active
     );
-    // When it is lost, the producer restores on the newest one.
+    // If the retired exchange is lost, the producer is restored on the current one.
     harness.lose(conn);
     let call = harness.call(Call::Submit(producer, content(3)));
     harness.pass(SEC);
@@ -1180,7 +1183,7 @@ fn producer_stays_on_retired_exchange() {
 // rule: D-1
 #[test]
 fn retired_exchange_closes_with_last_producer() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
     let (id, _) = harness.command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
@@ -1202,7 +1205,7 @@ fn retired_exchange_closes_with_last_producer() {
 // rule: D-5, P-8
 #[test]
 fn restoration_order() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let (consumer, _) = harness.consumer(conn);
     harness.subscription(conn, "s", 1);
     harness.follow(conn, "d", clock(1, paced()));
@@ -1270,7 +1273,7 @@ fn open_fails_on_violation_and_retries_after_loss() {
 // rule: F-8, P-8
 #[test]
 fn violation_leaves_batches_unknown() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let sent = harness.submit(producer, 1);
     harness.all_sent(conn);
     harness.frame(conn, b"no frame");
@@ -1287,7 +1290,7 @@ fn violation_leaves_batches_unknown() {
 // rule: P-7, B-14
 #[test]
 fn all_waiters_receive_outcome() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let sent = harness.submit(producer, 1);
     let request = harness.batch(conn).0;
     let waiting = [(); 3].map(|()| harness.call(Call::Rejoin(producer, sent)));
@@ -1307,7 +1310,7 @@ fn all_waiters_receive_outcome() {
 // rule: P-8
 #[test]
 fn shutdown_completes_all_calls() {
-    let (mut harness, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = connected_producer();
     let sent = harness.submit(producer, 1);
     harness.submit(producer, 2);
     harness.all_sent(conn);
@@ -1380,7 +1383,7 @@ fn in_flight_batch_gets_outcome_after_end() {
             ProducerEndReason::Relocated,
             ProducerEndReason::DomainStopped,
         ] {
-            let (mut harness, conn, producer, wire) = producing();
+            let (mut harness, conn, producer, wire) = connected_producer();
             let submission = harness.submit(producer, 1);
             let call = harness.call(Call::Rejoin(producer, submission));
             let (request, ..) = harness.batch(conn);
@@ -1404,7 +1407,7 @@ fn in_flight_batch_gets_outcome_after_end() {
 // rule: P-8
 #[test]
 fn in_flight_batch_is_lost_with_its_exchange() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     let submission = harness.submit(producer, 1);
     harness.batch(conn);
     harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
@@ -1418,7 +1421,7 @@ fn in_flight_batch_is_lost_with_its_exchange() {
 // rule: T-8
 #[test]
 fn silence_is_detected_with_pending_batches() {
-    let (mut harness, conn, producer, wire) = producing();
+    let (mut harness, conn, producer, wire) = connected_producer();
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
     let unsent = harness.submit(producer, 1);
     harness.pass(2 * REQUEST_TIMEOUT + SEC);
@@ -1432,8 +1435,8 @@ fn silence_is_detected_with_pending_batches() {
 // rule: P-8, C-6
 #[test]
 fn orphan_release_waits_for_capacity() {
-    let (mut harness, conn, producer, _) = producing();
-    let (conn, _, wire, _) = restoring(&mut harness, conn, producer);
+    let (mut harness, conn, producer, _) = connected_producer();
+    let (conn, _, wire, _) = begin_restoration(&mut harness, conn, producer);
     for _ in 0..70 {
         harness.suggest("S");
     }
@@ -1462,7 +1465,7 @@ fn orphan_release_waits_for_capacity() {
 // rule: P-2, D-1
 #[test]
 fn attachment_ids_are_per_exchange() {
-    for (other, ends_here) in [
+    for (other, end_new) in [
         (Role::Producer, true),
         (Role::Producer, false),
         (Role::Consumer, true),
@@ -1473,18 +1476,18 @@ fn attachment_ids_are_per_exchange() {
         let id = harness.sent(conn).request_id;
         harness.reply(conn, id, suggestions(&["x"]));
         harness.result(suggest).unwrap();
-        let (left, left_wire) = match other {
+        let (old_endpoint, old_wire) = match other {
             Role::Producer => harness.producer(conn),
             Role::Consumer => harness.consumer(conn),
         };
         let (next, call, reference) = harness.redirected(conn, "http://b:2");
         harness.complete(next, call, &reference);
-        let (here, wire) = harness.producer(next);
-        assert_eq!(wire, left_wire);
+        let (new_producer, wire) = harness.producer(next);
+        assert_eq!(wire, old_wire);
         let admissions = |harness: &Harness| {
             (
-                harness.engine.admission(left),
-                harness.engine.admission(here),
+                harness.engine.admission(old_endpoint),
+                harness.engine.admission(new_producer),
             )
         };
         let (before, _) = admissions(&harness);
@@ -1496,13 +1499,16 @@ fn attachment_ids_are_per_exchange() {
         );
         harness.frame(next, admission(wire, ProducerAdmission::Open));
         harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
-        assert_eq!(harness.engine.admission(here), ProducerAdmission::Open);
+        assert_eq!(
+            harness.engine.admission(new_producer),
+            ProducerAdmission::Open
+        );
         harness.frame(conn, admission(wire, ProducerAdmission::Open));
         assert_eq!(admissions(&harness), (before, ProducerAdmission::Open));
-        let (ending, ended, survivor) = if ends_here {
-            (next, here, left)
+        let (ending, ended, survivor) = if end_new {
+            (next, new_producer, old_endpoint)
         } else {
-            (conn, left, here)
+            (conn, old_endpoint, new_producer)
         };
         harness.frame(
             ending,
@@ -1515,14 +1521,14 @@ fn attachment_ids_are_per_exchange() {
         );
         if other == Role::Producer {
             harness.submit(survivor, 1);
-            let (_, of, _) = harness.batch(if ends_here { conn } else { next });
-            assert_eq!(of, wire);
+            let (_, target, _) = harness.batch(if end_new { conn } else { next });
+            assert_eq!(target, wire);
         }
     }
 }
 
 /// The identity that a request releases.
-fn releases(message: &ClientMessage) -> Option<(Role, u64)> {
+fn released_attachment(message: &ClientMessage) -> Option<(Role, u64)> {
     match &message.request {
         ClientRequest::CloseIngestorRequest(close) => Some((Role::Producer, close.producer)),
         ClientRequest::CloseEmitterRequest(close) => Some((Role::Consumer, close.consumer)),
@@ -1546,7 +1552,7 @@ const STAGES: [(CancellationStage, bool); 2] = [
 #[test]
 fn cancelled_open_is_released_if_admitted() {
     for role in [Role::Producer, Role::Consumer] {
-        for (stage, happened) in STAGES {
+        for (stage, admitted) in STAGES {
             for stopped in [false, true] {
                 let (mut harness, conn) = Harness::connected();
                 let call = harness.open(role, "x");
@@ -1560,8 +1566,8 @@ fn cancelled_open_is_released_if_admitted() {
                 harness.reply(conn, wire, cancelled(stage));
                 harness.fails(call, ErrorKind::Cancelled);
                 let sent = harness.quiet(conn, 0);
-                let released: Vec<_> = sent.iter().map(releases).collect();
-                let expected: &[_] = if happened { &[Some((role, wire))] } else { &[] };
+                let released: Vec<_> = sent.iter().map(released_attachment).collect();
+                let expected: &[_] = if admitted { &[Some((role, wire))] } else { &[] };
                 assert_eq!(released, expected, "{role:?}, {stage:?}");
                 for message in sent {
                     harness.reply(conn, message.request_id, release_answer(role));
@@ -1577,7 +1583,7 @@ fn cancelled_open_is_released_if_admitted() {
 #[test]
 fn cancelled_restoration_is_released_and_retried() {
     for role in [Role::Producer, Role::Consumer] {
-        for (stage, happened) in STAGES {
+        for (stage, admitted) in STAGES {
             for closed in [false, true] {
                 let (mut harness, conn) = Harness::connected();
                 let (endpoint, _) = match role {
@@ -1602,8 +1608,8 @@ fn cancelled_restoration_is_released_and_retried() {
                 }
                 harness.reply(conn, wire, cancelled(stage));
                 let sent = harness.quiet(conn, 0);
-                let released: Vec<_> = sent.iter().map(releases).collect();
-                let expected: &[_] = if happened { &[Some((role, wire))] } else { &[] };
+                let released: Vec<_> = sent.iter().map(released_attachment).collect();
+                let expected: &[_] = if admitted { &[Some((role, wire))] } else { &[] };
                 assert_eq!(released, expected, "{role:?}, {stage:?}, {closed}");
                 for message in sent {
                     harness.reply(conn, message.request_id, release_answer(role));
@@ -1615,13 +1621,13 @@ fn cancelled_restoration_is_released_and_retried() {
                 }
                 assert!(harness.is_waiting(call));
                 assert_eq!(outgoing.len(), 1, "{outgoing:?}");
-                let again = outgoing[0].request_id;
-                assert_ne!(again, wire);
+                let new_wire = outgoing[0].request_id;
+                assert_ne!(new_wire, wire);
                 let body = match role {
                     Role::Producer => producer_opened(ingestor("d", "i")),
                     Role::Consumer => consumer_opened(emitter("d", "e")),
                 };
-                harness.reply(conn, again, body);
+                harness.reply(conn, new_wire, body);
                 assert_eq!(
                     harness.engine.endpoint_state(endpoint),
                     EndpointState::Active
@@ -1656,7 +1662,7 @@ fn freed_endpoint_is_released_with_its_role() {
         harness.engine.free_endpoint(harness.time(), endpoint);
         harness.reply(conn, wire, cancelled(CancellationStage::AfterAdmission));
         let sent = harness.quiet(conn, 0);
-        let released: Vec<_> = sent.iter().map(releases).collect();
+        let released: Vec<_> = sent.iter().map(released_attachment).collect();
         assert_eq!(released, [Some((role, wire))]);
     }
 }

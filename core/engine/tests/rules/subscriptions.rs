@@ -745,9 +745,9 @@ fn big(name: &str, generation: u64, bytes: usize) -> Vec<u8> {
 fn subscription_buffers_32_mib() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription_with(conn, "s", 1, wide());
-    let nearly = (4 << 20) - 4096;
+    let near_limit = (4 << 20) - 4096;
     for _ in 0..8 {
-        harness.frame(conn, big("s", 1, nearly));
+        harness.frame(conn, big("s", 1, near_limit));
         harness.sends_nothing(conn);
     }
     harness.frame(conn, big("s", 1, 64 << 10));
@@ -762,9 +762,9 @@ fn subscription_buffers_32_mib() {
 fn reading_makes_room() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription_with(conn, "s", 1, wide());
-    let nearly = (4 << 20) - 4096;
+    let near_limit = (4 << 20) - 4096;
     for _ in 0..20 {
-        harness.frame(conn, big("s", 1, nearly));
+        harness.frame(conn, big("s", 1, near_limit));
         assert!(matches!(harness.event().kind, EventKind::Rows(_)));
     }
     for round in 0..1000 {
@@ -814,11 +814,11 @@ fn session_limit_evicts_largest_buffer() {
 #[test]
 fn session_limit_is_never_exceeded() {
     let (mut harness, conn) = Harness::connected();
-    let nearly = (4 << 20) - 4096;
+    let near_limit = (4 << 20) - 4096;
     for index in 0..40u64 {
         let name = format!("s{index}");
         harness.subscription_with(conn, &name, index + 1, wide());
-        harness.frame(conn, big(&name, index + 1, nearly));
+        harness.frame(conn, big(&name, index + 1, near_limit));
         for message in harness.all_sent(conn) {
             harness.reply(conn, message.request_id, deleted("whichever", 1));
         }
@@ -1290,7 +1290,7 @@ fn good_row() -> Vec<CellValue> {
 #[test]
 fn invalid_rows_are_violation() {
     let key = [CellValue::U8Cell(U8Cell { value: 3 })];
-    let with = |offset: usize, value: CellValue| {
+    let row_with = |offset: usize, value: CellValue| {
         let mut row = good_row();
         row[offset] = value;
         row
@@ -1332,25 +1332,35 @@ fn invalid_rows_are_violation() {
             "a bare secret",
             false,
             None,
-            with(1, CellValue::StringCell(StringCell { value: "pw".into() })),
+            row_with(1, CellValue::StringCell(StringCell { value: "pw".into() })),
         ),
-        ("a null secret", false, None, with(1, CellValue::NullCell)),
+        (
+            "a null secret",
+            false,
+            None,
+            row_with(1, CellValue::NullCell),
+        ),
         (
             "a redacted open field",
             false,
             None,
-            with(2, CellValue::RedactedCell),
+            row_with(2, CellValue::RedactedCell),
         ),
         (
             "a null required field",
             false,
             None,
-            with(2, CellValue::NullCell),
+            row_with(2, CellValue::NullCell),
         ),
-        ("another type", false, None, with(0, number(1))),
-        ("a list too short", false, None, with(3, pair(&[1]))),
-        ("a list too long", false, None, with(3, pair(&[1, 2, 3]))),
-        ("a null element", false, None, with(3, null_in_list)),
+        ("another type", false, None, row_with(0, number(1))),
+        ("a list too short", false, None, row_with(3, pair(&[1]))),
+        (
+            "a list too long",
+            false,
+            None,
+            row_with(3, pair(&[1, 2, 3])),
+        ),
+        ("a null element", false, None, row_with(3, null_in_list)),
     ];
     for (name, branched, key, row) in bad {
         let (mut harness, conn) = Harness::connected();

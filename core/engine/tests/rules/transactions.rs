@@ -500,8 +500,8 @@ fn finished_transaction_is_not_reattached() {
     harness.reply(conn, id, detached(&reference, "t"));
     harness.pass(2 * SEC);
     let (attach, _) = harness.transaction_attach(conn);
-    let over = transaction_in("t", TransactionState::TransactionExpired, 0);
-    harness.reply(conn, attach, transaction_finished(over));
+    let finished = transaction_in("t", TransactionState::TransactionExpired, 0);
+    harness.reply(conn, attach, transaction_finished(finished));
     let (id, same) = harness.command(conn);
     assert_eq!(same, first);
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
@@ -585,15 +585,15 @@ fn queued_commands_fail_after_expiry() {
         // Queued while the client still considers the transaction open.
         let (second, ..) = harness.execute("CREATE SCHEMA other (a I64);");
         let (third, ..) = harness.execute("COMMIT;");
-        let over = transaction_in("t", state, 0);
-        let reported = bound(command_failed(&reference, "it is over"), over.clone());
+        let finished = transaction_in("t", state, 0);
+        let reported = bound(command_failed(&reference, "it is over"), finished.clone());
         harness.reply(conn, id, reported);
         assert_eq!(harness.outcome(first).disposition, Disposition::Failed);
         for call in [second, third] {
             let outcome = harness.outcome(call);
             assert!(outcome.decided_locally);
             assert_eq!(outcome.disposition, Disposition::Failed);
-            assert_eq!(outcome.transaction.as_ref(), Some(&over));
+            assert_eq!(outcome.transaction.as_ref(), Some(&finished));
         }
         assert_lost(&mut harness, conn);
     }
@@ -1724,9 +1724,9 @@ fn attach_detach_loop_backs_off() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let began = harness.now;
+    let started_at = harness.now;
     let mut requests = 0;
-    while harness.now < began + 10 * SEC {
+    while harness.now < started_at + 10 * SEC {
         let (id, _) = harness.command(conn);
         requests += 1;
         harness.reply(conn, id, detached(&reference, "t"));

@@ -530,10 +530,10 @@ impl World {
             assert!(!error.message.is_empty() && !error.message.contains('\n'));
         }
         if !waited.action.is_endless() {
-            let took = self.now - waited.since;
+            let elapsed = self.now - waited.since;
             assert!(
-                took <= self.retry_timeout + SEC,
-                "{waited:?} took {took} ns (D-4)"
+                elapsed <= self.retry_timeout + SEC,
+                "{waited:?} took {elapsed} ns (D-4)"
             );
         }
         if let Some(reason) = waited.stopped {
@@ -1059,9 +1059,9 @@ impl World {
             self.cluster.sessions.keys()
         );
         for (name, known) in &self.host.names {
-            let there = tracked.iter().any(|(other, _)| other == name);
+            let is_tracked = tracked.iter().any(|(other, _)| other == name);
             assert_eq!(
-                there,
+                is_tracked,
                 known.kept && !known.overflowed,
                 "{name} on the server, against {known:?} (S-7)"
             );

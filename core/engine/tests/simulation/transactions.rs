@@ -221,8 +221,8 @@ impl Cluster {
         if let (ReplyBody::CommandOutcome(outcome), true) = (&mut body, recovered) {
             outcome.origin = OutcomeOrigin::Recovered;
             // A recovered outcome carries either the original status or the current one.
-            let keeps = verb(&command.query) != "BEGIN" && rng.chance(50.0);
-            if !keeps {
+            let omit_status = verb(&command.query) != "BEGIN" && rng.chance(50.0);
+            if !omit_status {
                 outcome.transaction = self.own(conn).map(Transaction::status);
             }
             // A recovered BEGIN may or may not bind the requesting session.
@@ -270,7 +270,7 @@ impl Cluster {
         let message = format!("outcome of {reference}");
         let verb = verb(&command.query);
         let bound = self.sessions[&conn].transaction.clone();
-        let lasts = if rng.chance(30.0) {
+        let duration = if rng.chance(30.0) {
             rng.within(0, 3_000_000_000)
         } else {
             0
@@ -316,7 +316,7 @@ impl Cluster {
                 outcome.transaction = self.own(conn).map(Transaction::status);
             }
             let effects = u32::from(!refused);
-            self.record(command, body, effects, now + lasts);
+            self.record(command, body, effects, now + duration);
             self.records.get_mut(reference).unwrap().begun = begun;
             return None;
         };
@@ -394,7 +394,7 @@ impl Cluster {
                 };
                 self.finish(&id, state);
                 let body = bound_to(body, &self.transactions[&id]);
-                self.record(command, body, u32::from(!fails), now + lasts);
+                self.record(command, body, u32::from(!fails), now + duration);
             }
             "BEGIN" => {
                 let body = bound_to(command_failed(reference, &message), transaction);
@@ -406,7 +406,7 @@ impl Cluster {
                 if rng.chance(50.0) {
                     body = bound_to(body, &self.transactions[&id]);
                 }
-                self.record(command, body, 1, now + lasts);
+                self.record(command, body, 1, now + duration);
             }
             _ if fails || rng.chance(odds.not_opened / 10.0) => {
                 let body = bound_to(command_failed(reference, &message), transaction);
@@ -422,7 +422,7 @@ impl Cluster {
                         preview: transaction.preview(),
                     });
                 }
-                self.record(command, body, 0, now + lasts);
+                self.record(command, body, 0, now + duration);
             }
         }
         None

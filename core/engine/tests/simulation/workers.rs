@@ -44,7 +44,7 @@ impl Handle {
 /// The wire history of one batch payload.
 #[derive(Debug, Default)]
 struct Sent {
-    flying: bool,
+    in_flight: bool,
     last: Option<SubmissionDisposition>,
     at: u64,
 }
@@ -115,7 +115,7 @@ impl World {
                 let sent = workers.sent.entry(submit.batch.clone()).or_default();
                 if again {
                     assert!(
-                        !sent.flying && sent.last.as_ref().is_some_and(is_sent_again),
+                        !sent.in_flight && sent.last.as_ref().is_some_and(is_sent_again),
                         "{:?} sent again after {:?} (P-5)",
                         submit.batch,
                         sent.last
@@ -123,7 +123,7 @@ impl World {
                     assert!(now >= sent.at + BACKOFF, "sent again too soon (P-5)");
                     self.counts.retried += 1;
                 }
-                sent.flying = true;
+                sent.in_flight = true;
                 sent.last = None;
                 workers.requests.insert((conn, id), submit.batch.clone());
             }
@@ -160,7 +160,7 @@ impl World {
                     ReplyBody::SubmissionOutcome(outcome) => {
                         let batch = &workers.requests[&key];
                         let sent = workers.sent.get_mut(batch).unwrap();
-                        sent.flying = false;
+                        sent.in_flight = false;
                         sent.last = Some(outcome.disposition.clone());
                         sent.at = now;
                     }
@@ -296,7 +296,7 @@ impl World {
         match released.expect("a submission that is held") {
             Some(outcome) => self.check_outcome(&batch, &outcome),
             None => assert!(self.workers.sent.get(&batch).is_none_or(|sent| {
-                sent.flying || sent.last.as_ref().is_none_or(is_sent_again)
+                sent.in_flight || sent.last.as_ref().is_none_or(is_sent_again)
             })),
         }
         self.pump();
@@ -494,21 +494,21 @@ impl World {
     /// Compares an outcome with the server's last reply, or the lack of one.
     fn check_outcome(&self, batch: &Bytes, outcome: &SubmissionOutcome) {
         let sent = self.workers.sent.get(batch);
-        let flying = sent.is_some_and(|sent| sent.flying);
+        let in_flight = sent.is_some_and(|sent| sent.in_flight);
         let last = sent.and_then(|sent| sent.last.as_ref());
         match outcome.result {
             SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost) => {
-                assert!(flying, "not known, though {last:?} (P-8)");
+                assert!(in_flight, "not known, though {last:?} (P-8)");
             }
             SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded) => assert!(
-                !flying
+                !in_flight
                     && last.is_none_or(|last| {
                         is_sent_again(last) || to_result(last) == outcome.result
                     }),
                 "not admitted, though {sent:?}"
             ),
             result => {
-                assert!(!flying, "{result:?} before the server said so");
+                assert!(!in_flight, "{result:?} before the server said so");
                 assert_eq!(last.map(to_result), Some(result), "{sent:?}");
             }
         }

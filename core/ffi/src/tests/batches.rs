@@ -505,8 +505,8 @@ fn import_stream(schema: &Schema, mut stream: ArrowArrayStream) -> Result<Owned,
 }
 
 fn import(schema: &Schema, rows: &StructArray) -> Result<Owned, (i32, String)> {
-    let (array, described) = arrow_array::ffi::to_ffi(&rows.to_data()).unwrap();
-    import_stream(schema, Source::stream(described, vec![array]))
+    let (array, arrow_type) = arrow_array::ffi::to_ffi(&rows.to_data()).unwrap();
+    import_stream(schema, Source::stream(arrow_type, vec![array]))
 }
 
 fn addresses(data: &arrow_data::ArrayData, pointers: &mut Vec<usize>) {
@@ -564,9 +564,9 @@ fn imports_sliced_table() {
 #[test]
 fn rejects_non_table_and_inconsistent_streams() {
     let schema = Schema::new(vec![field("a", scalar(ScalarType::I32))]);
-    let refused = |described: &DataType, arrays: Vec<FFI_ArrowArray>| {
-        let described = FFI_ArrowSchema::try_from(described).unwrap();
-        let (kind, message) = import_stream(&schema, Source::stream(described, arrays))
+    let refused = |arrow_type: &DataType, arrays: Vec<FFI_ArrowArray>| {
+        let arrow_type = FFI_ArrowSchema::try_from(arrow_type).unwrap();
+        let (kind, message) = import_stream(&schema, Source::stream(arrow_type, arrays))
             .err()
             .unwrap();
         assert_eq!(kind, INVALID_ARGUMENT, "{message}");
@@ -574,8 +574,8 @@ fn rejects_non_table_and_inconsistent_streams() {
     };
     let column = || FFI_ArrowArray::new(&numbers(vec![Some(1)]).to_data());
     assert!(refused(&DataType::Int32, vec![column()]).contains("one column"));
-    let described = DataType::Struct(vec![Field::new("a", DataType::Int32, false)].into());
-    refused(&described, vec![column()]);
+    let arrow_type = DataType::Struct(vec![Field::new("a", DataType::Int32, false)].into());
+    refused(&arrow_type, vec![column()]);
     let mut stream = ArrowArrayStream::empty();
     stream.private_data = std::ptr::dangling_mut();
     assert!(import_stream(&schema, stream)
@@ -665,8 +665,8 @@ fn stream_error_message_is_reported() {
     }
     let schema = Schema::new(vec![field("a", scalar(ScalarType::I32))]);
     let rows = table(vec![("a", numbers(vec![Some(1)]))]);
-    let described = FFI_ArrowSchema::try_from(rows.data_type()).unwrap();
-    let mut stream = Source::stream(described, Vec::new());
+    let arrow_type = FFI_ArrowSchema::try_from(rows.data_type()).unwrap();
+    let mut stream = Source::stream(arrow_type, Vec::new());
     stream.get_next = Some(fail);
     stream.get_last_error = Some(last_error);
     let (_, message) = import_stream(&schema, stream).err().unwrap();

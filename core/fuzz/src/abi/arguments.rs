@@ -91,9 +91,9 @@ impl Harness<'_> {
             let Some((_, Param::Handle(object))) = function.takes.first() else {
                 unreachable!("a free function takes a handle");
             };
-            let here = |tracked: &TrackedHandle| tracked.object == *object && !tracked.lent;
+            let is_candidate = |tracked: &TrackedHandle| tracked.object == *object && !tracked.lent;
             let candidates: Vec<usize> = (0..self.tracked.len())
-                .filter(|at| here(&self.tracked[*at]))
+                .filter(|at| is_candidate(&self.tracked[*at]))
                 .collect();
             if candidates.is_empty() || u.ratio(1, 10)? {
                 (function.call)(&[0]);
@@ -116,12 +116,12 @@ impl Harness<'_> {
         let foreign = self.randomize && function.blocks() && u.ratio(1, 50)?;
         let entered = foreign.then(|| runtime().enter());
         let timer = self.timer(u, function, &arguments)?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         MAY_PANIC.set(function.takes(&Param::ArrowStream));
         let result = (function.call)(&arguments.passed);
         MAY_PANIC.set(false);
         if function.blocks() {
-            self.wait_budget = self.wait_budget.saturating_sub(began.elapsed());
+            self.wait_budget = self.wait_budget.saturating_sub(started_at.elapsed());
         }
         drop(entered);
         if let Some(timer) = timer {
@@ -341,11 +341,11 @@ impl Harness<'_> {
         if object == Object::Cancel && function.blocks() {
             return self.token(u, function);
         }
-        let of = |tracked: &&TrackedHandle| tracked.object == object;
+        let has_type = |tracked: &&TrackedHandle| tracked.object == object;
         let candidates: Vec<u64> = self
             .tracked
             .iter()
-            .filter(of)
+            .filter(has_type)
             .map(|tracked| tracked.address)
             .collect();
         if candidates.is_empty() || self.one_in(u, 15)? {

@@ -71,7 +71,7 @@ pub enum Param {
 
 pub struct Function {
     pub name: &'static str,
-    gives: Returns,
+    returns: Returns,
     takes: &'static [(&'static str, Param)],
     call: fn(&[u64]) -> u64,
 }
@@ -436,8 +436,8 @@ impl<'n> Harness<'n> {
     }
 
     /// Runs a call sequence that is unlikely to occur by chance.
-    fn scene(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
-        match u.int_in_range(0..=SCENES - 1)? {
+    fn scenario(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
+        match u.int_in_range(0..=SCENARIOS - 1)? {
             0 => {
                 let domain = *u.choose(&["d", "d", "p"])?;
                 let statement = u.choose(arguments::STATEMENTS)?;
@@ -586,14 +586,14 @@ impl<'n> Harness<'n> {
                 function = u.choose(FUNCTIONS)?;
             }
         } else {
-            let of = |function: &&Function| {
+            let accepts_last = |function: &&Function| {
                 let first = function.takes.first();
                 matches!(
                     (first, self.last),
                     (Some((_, Param::Handle(object))), Some(last)) if *object == last
                 )
             };
-            let fitting: Vec<&Function> = FUNCTIONS.iter().filter(of).collect();
+            let fitting: Vec<&Function> = FUNCTIONS.iter().filter(accepts_last).collect();
             if !fitting.is_empty() {
                 function = *u.choose(&fitting)?;
             }
@@ -609,7 +609,7 @@ impl<'n> Harness<'n> {
             }
             match u.int_in_range(0..=59)? {
                 0 => self.node.inject_fault(u.arbitrary()?),
-                1..=4 => self.scene(u)?,
+                1..=4 => self.scenario(u)?,
                 _ => {
                     let function = self.function(u)?;
                     self.randomize = true;
@@ -651,7 +651,7 @@ impl<'n> Harness<'n> {
         for tracked in &mut self.tracked {
             let (object, address) = (tracked.object, tracked.address);
             let retain = FUNCTIONS.iter().find(|function| {
-                matches!(function.gives, Returns::Handle(generators) if generators == object)
+                matches!(function.returns, Returns::Handle(generators) if generators == object)
                     && function.retains()
             });
             if let Some(retain) = retain {
@@ -671,13 +671,13 @@ impl<'n> Harness<'n> {
     }
 }
 
-const SCENES: u8 = 13;
+const SCENARIOS: u8 = 13;
 
 /// Seeds for each scenario and its variations.
-pub fn scenes() -> impl Iterator<Item = Vec<u8>> {
-    let each = (0..SCENES).flat_map(|scene| (0..4).map(move |way| (scene, way)));
-    each.map(|(scene, way)| {
-        let mut input = vec![0, 0, 1, 1, scene];
+pub fn scenarios() -> impl Iterator<Item = Vec<u8>> {
+    let each = (0..SCENARIOS).flat_map(|scenario| (0..4).map(move |way| (scenario, way)));
+    each.map(|(scenario, way)| {
+        let mut input = vec![0, 0, 1, 1, scenario];
         input.extend([way & 1, way >> 1, 0, 0]);
         input
     })
@@ -797,8 +797,8 @@ pub fn reach_every_function(inputs: &[Vec<u8>]) -> bool {
         let count = count(function);
         let called = count.called.load(Ordering::Relaxed);
         let succeeded = count.succeeded.load(Ordering::Relaxed);
-        let fine = called > 0 && (succeeded > 0 || NEVER.contains(&function.name));
-        (called, succeeded, fine)
+        let covered = called > 0 && (succeeded > 0 || NEVER.contains(&function.name));
+        (called, succeeded, covered)
     };
     for round in 1..20 {
         inputs.iter().for_each(|input| run(input));
@@ -810,8 +810,8 @@ pub fn reach_every_function(inputs: &[Vec<u8>]) -> bool {
         }
     }
     for function in FUNCTIONS {
-        let (called, succeeded, fine) = reached(function);
-        let note = if fine { "" } else { ": not reached" };
+        let (called, succeeded, covered) = reached(function);
+        let note = if covered { "" } else { ": not reached" };
         println!("{:40} {called:6} {succeeded:6}{note}", function.name);
     }
     FUNCTIONS.iter().all(|function| reached(function).2)

@@ -111,7 +111,7 @@ impl Harness<'_> {
             Some(Argument::Handle(_, address)) => *address,
             _ => 0,
         };
-        let succeeded = match &function.gives {
+        let succeeded = match &function.returns {
             Returns::Error => {
                 assert!(
                     result != 0 || !arguments.refused,
@@ -124,9 +124,9 @@ impl Harness<'_> {
             Returns::OneOf(values) => {
                 let number = result as i32;
                 let known = values.contains(&number);
-                let of_nothing = matches!(arguments.values.first(), Some(Argument::Handle(_, 0)));
+                let null_handle = matches!(arguments.values.first(), Some(Argument::Handle(_, 0)));
                 assert!(
-                    if of_nothing { number == 0 } else { known },
+                    if null_handle { number == 0 } else { known },
                     "{} returns {number}",
                     function.name
                 );
@@ -146,7 +146,7 @@ impl Harness<'_> {
             }
             Returns::Nothing | Returns::Number => complete,
         };
-        if matches!(function.gives, Returns::Error) && !succeeded {
+        if matches!(function.returns, Returns::Error) && !succeeded {
             self.failed(function, result, &arguments);
         }
         if function.name == "nx_cancel_trigger" {
@@ -156,7 +156,7 @@ impl Harness<'_> {
                 .for_each(|tracked| tracked.ends = true);
         }
         count_call(function, complete, complete && succeeded);
-        let fails = matches!(function.gives, Returns::Error | Returns::Bool) && !succeeded;
+        let fails = matches!(function.returns, Returns::Error | Returns::Bool) && !succeeded;
         let rows = arguments.number(function, "rows");
         let millis = arguments.number(function, "deadline_millis");
         let mut texts = Vec::new();
@@ -284,9 +284,9 @@ impl Harness<'_> {
         if fails {
             return;
         }
-        let must = matches!(function.gives, Returns::Error) && !CONDITIONAL.contains(&name);
+        let required = matches!(function.returns, Returns::Error) && !CONDITIONAL.contains(&name);
         assert!(
-            !must || !output.is_untouched(),
+            !required || !output.is_untouched(),
             "{} succeeds and leaves {name}",
             function.name
         );

@@ -96,7 +96,7 @@ impl Cluster {
         request: &CommandRequest,
         statement: &Statement,
     ) -> Result<CommandOutcome, RequestRejected> {
-        let _one = self.archive_lock.lock();
+        let _guard = self.archive_lock.lock();
         let reference = request.execution_reference.as_str();
         let content = Content {
             // A retry may name a different file.

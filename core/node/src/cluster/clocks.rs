@@ -39,7 +39,7 @@ impl Cluster {
             };
             let followers = state.followers.entry(domain.clone()).or_default();
             if !followers.insert(session.id) {
-                let message = format!("the session follows the clock of `{domain}` already");
+                let message = format!("the session already follows the clock of `{domain}`");
                 let disposition = DomainClockAttachDisposition::DomainClockAlreadyAttached(
                     DomainClockAlreadyAttached { domain },
                 );
@@ -56,15 +56,15 @@ impl Cluster {
             if let Some(tick) = state.world.newest_tick(now, &domain) {
                 session.outbox.clock_ticked(tick);
             }
-            self.count_followers(state);
-            let opens = LaneId::Clock(domain.clone());
+            self.update_follower_count(state);
+            let lane = LaneId::Clock(domain.clone());
             let outcome = DomainClockAttachOutcome {
                 message: format!("the session follows the clock of `{domain}`"),
                 disposition: DomainClockAttachDisposition::DomainClockAttached(
                     DomainClockAttached { domain, clock },
                 ),
             };
-            (outcome, Some(opens))
+            (outcome, Some(lane))
         }))
     }
 
@@ -77,7 +77,7 @@ impl Cluster {
         let domain = request.domain.clone();
         Ok(if self.unfollow(session, &domain) {
             DomainClockDetachOutcome {
-                message: format!("the session follows the clock of `{domain}` no longer"),
+                message: format!("the session no longer follows the clock of `{domain}`"),
                 disposition: DomainClockDetachDisposition::DomainClockDetached(
                     DomainClockDetached { domain },
                 ),
@@ -101,7 +101,7 @@ impl Cluster {
             .is_some_and(|followers| followers.remove(&session.id));
         if was_attached {
             session.outbox.close_clock(domain);
-            self.count_followers(&mut state);
+            self.update_follower_count(&mut state);
         }
         was_attached
     }
@@ -110,10 +110,10 @@ impl Cluster {
         for followers in state.followers.values_mut() {
             followers.remove(&session.id);
         }
-        self.count_followers(state);
+        self.update_follower_count(state);
     }
 
-    fn count_followers(&self, state: &mut State) {
+    fn update_follower_count(&self, state: &mut State) {
         state.followers.retain(|_, followers| !followers.is_empty());
         self.counts.clocks(
             state
@@ -140,7 +140,7 @@ impl Cluster {
         }
         if clock.is_none() {
             state.followers.remove(&domain);
-            self.count_followers(state);
+            self.update_follower_count(state);
         }
     }
 

@@ -54,7 +54,7 @@ impl Cluster {
     fn dispatch(self: &Arc<Self>) {
         let mut overflows = Vec::new();
         {
-            let _telling = self.dispatch_lock.lock();
+            let _guard = self.dispatch_lock.lock();
             loop {
                 let Some(effect) = self.effects.lock().pop_front() else {
                     break;

@@ -820,7 +820,7 @@ impl Cluster {
             .entry((domain.to_owned(), relay.to_owned()))
             .or_default()
             .clone();
-        let _turn = publish_lock.lock().await;
+        let _guard = publish_lock.lock().await;
         let (published, mut routes) = self.update(|state| {
             let now = Now(state.clock.now());
             let published: Published = match rows {

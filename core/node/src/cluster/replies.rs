@@ -119,7 +119,7 @@ pub(crate) struct ActiveDelay {
 
 impl ActiveDelay {
     pub(crate) async fn wait(self, cluster: &Cluster) {
-        let _held = cluster.counts.track_delayed();
+        let _delayed = cluster.counts.track_delayed();
         tokio::select! {
             () = self.waiter.wait() => {}
             () = self.cancelled.notified() => {}

@@ -180,7 +180,7 @@ impl Cluster {
         archive: &Spool,
         failing: Option<u64>,
     ) -> RestoreDisposition {
-        let _one = self.archive_lock.lock();
+        let _guard = self.archive_lock.lock();
         // Another call may have restored it meanwhile.
         if let Some(refusal) = self.refuse_restore(node, user, start) {
             return refusal;

@@ -485,13 +485,16 @@ mod tests {
         let faults = Faults::default();
         faults.arm_cut(cut(0, Some("Reply"), Some(8)));
         assert_eq!(faults.cut(HERE, Direction::Out, "CommandOutcome"), None);
-        let there = FaultSite {
+        let other_site = FaultSite {
             session: 8,
             node: 2,
         };
-        assert_eq!(faults.cut(there, Direction::Out, "DomainsObserved"), None);
+        assert_eq!(
+            faults.cut(other_site, Direction::Out, "DomainsObserved"),
+            None
+        );
         assert!(faults
-            .cut(there, Direction::Out, "CommandOutcome")
+            .cut(other_site, Direction::Out, "CommandOutcome")
             .is_some());
     }
 

@@ -35,7 +35,7 @@ impl Catalog {
     pub(crate) fn names(&self, kind: Kind) -> impl Iterator<Item = &str> + Clone {
         self.models
             .keys()
-            .filter(move |(of, _)| *of == kind)
+            .filter(move |(model_kind, _)| *model_kind == kind)
             .map(|(_, name)| name.as_str())
     }
 
@@ -118,7 +118,7 @@ impl Catalog {
 
     /// Returns the relays whose row schema depends on this schema.
     pub(crate) fn relays_of_schema(&self, schema: &str) -> Vec<String> {
-        let uses_it = |relay: &Relay| {
+        let uses_schema = |relay: &Relay| {
             relay.schema.text == schema
                 || relay
                     .branch
@@ -129,7 +129,7 @@ impl Catalog {
         self.models
             .values()
             .filter_map(|model| match model {
-                Model::Relay(relay) if uses_it(relay) => Some(relay.name.text.clone()),
+                Model::Relay(relay) if uses_schema(relay) => Some(relay.name.text.clone()),
                 _ => None,
             })
             .collect()

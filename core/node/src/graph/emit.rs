@@ -431,8 +431,8 @@ impl EmitterState {
             return Ok(());
         };
         let input = arrays::concat_all(&inlet.schema, batches).map_err(text)?;
-        let columns =
-            program::columns(&inlet.fields, input.columns()).ok_or("a column has another type")?;
+        let columns = program::columns(&inlet.fields, input.columns())
+            .ok_or("a column has the wrong type")?;
         let reads = Reads {
             input: &input,
             input_columns: &columns,
@@ -443,8 +443,8 @@ impl EmitterState {
         let mut failures = Failures::new();
         let output = inlet.program.run(&reads, &mut failures)?;
         let output = arrays::batch(&self.schema, output, input.num_rows()).map_err(text)?;
-        let message =
-            program::columns(&self.fields, output.columns()).ok_or("a column has another type")?;
+        let message = program::columns(&self.fields, output.columns())
+            .ok_or("a column has the wrong type")?;
         let selected = program::filter_rows(inlet.filter.as_ref(), &reads, &message, &mut failures);
         if selected.len() + failures.len() < input.num_rows() {
             let mut selected_rows = selected.iter().copied().peekable();

@@ -626,7 +626,7 @@ impl Flow {
                     EmitterBatchDecision::Ack => (EmitterSettlement::Confirmed, ""),
                     _ => (
                         EmitterSettlement::StaleReference,
-                        "the batch was acknowledged already",
+                        "the batch was already acknowledged",
                     ),
                 }
             }

@@ -201,7 +201,7 @@ impl RouteState {
     ) -> Result<(), String> {
         let rows = batch.num_rows();
         let columns =
-            program::columns(&self.input, batch.columns()).ok_or("a column has another type")?;
+            program::columns(&self.input, batch.columns()).ok_or("a column has the wrong type")?;
         let reads = Reads {
             input: batch,
             input_columns: &columns,
@@ -213,7 +213,7 @@ impl RouteState {
         let output = arrays::batch(self.compiled.program.schema(), output, rows)
             .map_err(|error| error.to_string())?;
         let message = program::columns(self.compiled.program.fields(), output.columns())
-            .ok_or("a column has another type")?;
+            .ok_or("a column has the wrong type")?;
         let mut selected = program::filter_rows(
             self.compiled.filter.as_ref(),
             &reads,
@@ -235,7 +235,7 @@ impl RouteState {
                     selected.retain(|row| !failures.contains_key(row));
                 }
                 let columns =
-                    program::columns(key.fields(), &keys).ok_or("a column has another type")?;
+                    program::columns(key.fields(), &keys).ok_or("a column has the wrong type")?;
                 let columns: Vec<_> = key.fields().iter().zip(&columns).collect();
                 branch::split(&columns, selected.into_iter())?
             }

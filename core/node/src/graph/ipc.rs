@@ -96,7 +96,7 @@ struct Parts<'a> {
     body: &'a [u8],
 }
 
-fn parts(stream: &[u8]) -> Result<Parts<'_>, Defect> {
+fn split_stream(stream: &[u8]) -> Result<Parts<'_>, Defect> {
     let mut rest = stream;
     let mut schema = None;
     let mut batch = None;
@@ -198,7 +198,7 @@ pub(crate) fn read_batch(
     max_rows: usize,
     stream: &[u8],
 ) -> Result<RecordBatch, Defect> {
-    let parts = parts(stream)?;
+    let parts = split_stream(stream)?;
     let actual = try_fb_to_schema(parts.schema)
         .map_err(|error| Defect::new(DefectKind::SchemaMismatch, error.to_string()))?;
     if let Some(difference) = schema_difference(&actual, schema) {
@@ -230,10 +230,8 @@ pub(crate) fn read_batch(
                 .array(&field.field_type, field.optional, None)
                 .map_err(|defect| defect.in_field(&field.name.text))?;
             if array.len() != rows {
-                return Err(
-                    malformed("a column has another number of rows than the batch")
-                        .in_field(&field.name.text),
-                );
+                return Err(malformed("a column's length differs from the batch's")
+                    .in_field(&field.name.text));
             }
             Ok(array)
         })
@@ -353,14 +351,14 @@ where
         if nullable {
             return Ok(Some(nulls));
         }
-        let means_nothing = |row: usize| {
+        let is_padding = |row: usize| {
             parent_nulls
                 .is_some_and(|parent_nulls| row < parent_nulls.len() && parent_nulls.is_null(row))
         };
         let row = nulls
             .iter()
             .enumerate()
-            .position(|(row, valid)| !valid && !means_nothing(row));
+            .position(|(row, valid)| !valid && !is_padding(row));
         match row {
             None => Ok(None),
             Some(row) => Err(invalid(&format_args!(
@@ -413,7 +411,7 @@ where
                 };
                 let child = self.array(element, false, parent_nulls.as_ref())?;
                 if expected != Some(child.len()) {
-                    return Err(malformed("a fixed list has another number of elements"));
+                    return Err(malformed("a fixed list has the wrong number of elements"));
                 }
                 return FixedSizeListArray::try_new(
                     item_field(element),

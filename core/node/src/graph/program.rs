@@ -152,7 +152,7 @@ impl Program {
             // A list expression that is not a field reference can only be NULL.
             return arrays::nulls(&field.field_type, rows).map_err(|error| error.to_string());
         };
-        let target = columns(&self.fields, output).ok_or("a column has another type")?;
+        let target = columns(&self.fields, output).ok_or("a column has the wrong type")?;
         let mut builder = ScalarBuilder::new(scalar, rows);
         for row in 0..rows {
             if failures.contains_key(&row) {

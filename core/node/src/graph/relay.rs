@@ -174,7 +174,7 @@ pub(crate) fn fail_rows(
             ledger.reject(&origins, &first.message);
         }
         ErrorPolicy::Ignore => ledger.acknowledge(now, &origins),
-        ErrorPolicy::SendTo { relay, program } => match send_to(program, &failed) {
+        ErrorPolicy::SendTo { relay, program } => match build_error_rows(program, &failed) {
             Ok((batch, lost)) => {
                 let untracked: Vec<Origin> = vec![Origin {
                     submission: None,
@@ -208,12 +208,15 @@ pub(crate) fn fail_rows(
 }
 
 /// Builds the error rows. The returned failures are indexed by position among the failed rows.
-fn send_to(program: &Program, failed: &Failed<'_>) -> Result<(RecordBatch, Failures), String> {
+fn build_error_rows(
+    program: &Program,
+    failed: &Failed<'_>,
+) -> Result<(RecordBatch, Failures), String> {
     let rows: Vec<usize> = failed.failures.keys().copied().collect();
     let errors: Vec<RowFailure> = failed.failures.values().cloned().collect();
     let input = arrays::select(failed.batch, &rows).map_err(|error| error.to_string())?;
     let columns =
-        program::columns(failed.fields, input.columns()).ok_or("a column has another type")?;
+        program::columns(failed.fields, input.columns()).ok_or("a column has the wrong type")?;
     let reads = Reads {
         input: &input,
         input_columns: &columns,

@@ -157,18 +157,18 @@ mod tests {
     // rule: X-2
     #[test]
     fn classifies_statements() {
-        let of = |text| TransactionEffect::classify(Some("d"), text);
-        assert_eq!(of("begin;"), TransactionEffect::Begin);
-        assert_eq!(of("COMMIT"), TransactionEffect::Commit);
-        assert_eq!(of("REVERT;"), TransactionEffect::Revert);
-        assert_eq!(of("SHOW INGESTORS;"), TransactionEffect::Read);
-        assert_eq!(of("DESCRIBE RELAY r;"), TransactionEffect::Read);
+        let classify = |text| TransactionEffect::classify(Some("d"), text);
+        assert_eq!(classify("begin;"), TransactionEffect::Begin);
+        assert_eq!(classify("COMMIT"), TransactionEffect::Commit);
+        assert_eq!(classify("REVERT;"), TransactionEffect::Revert);
+        assert_eq!(classify("SHOW INGESTORS;"), TransactionEffect::Read);
+        assert_eq!(classify("DESCRIBE RELAY r;"), TransactionEffect::Read);
         assert_eq!(
-            of("CREATE UNPACED DOMAIN e;"),
+            classify("CREATE UNPACED DOMAIN e;"),
             TransactionEffect::NonTransactional
         );
 
-        assert_eq!(of("nonsense"), TransactionEffect::NonTransactional);
+        assert_eq!(classify("nonsense"), TransactionEffect::NonTransactional);
         for operation in [
             "CREATE SCHEMA s (n U8);",
             "DROP RELAY r;",
@@ -177,7 +177,7 @@ mod tests {
             "STOP;",
         ] {
             assert!(
-                matches!(of(operation), TransactionEffect::Operation(_)),
+                matches!(classify(operation), TransactionEffect::Operation(_)),
                 "{operation}"
             );
         }

@@ -112,6 +112,6 @@ fn fingerprint(input: &str, cursor: usize, values: &[String]) -> String {
 }
 
 fn position(continuation: &str, token: &str) -> Option<usize> {
-    let (position, of) = continuation.split_once('.')?;
-    (of == token).then(|| position.parse().ok())?
+    let (position, suffix) = continuation.split_once('.')?;
+    (suffix == token).then(|| position.parse().ok())?
 }

@@ -373,13 +373,13 @@ fn script_statement_spans() {
 
 #[test]
 fn scenarios_round_trip() {
-    let here = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    let crate_dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut read = 0;
     for folder in [
         "../../tests/conformance/probes/scenarios",
         "../../nervix_ffi/conformance/scenarios",
     ] {
-        for entry in std::fs::read_dir(here.join(folder)).unwrap() {
+        for entry in std::fs::read_dir(crate_dir.join(folder)).unwrap() {
             let path = entry.unwrap().path();
             if path.extension().is_none_or(|extension| extension != "nspl") {
                 continue;
@@ -431,7 +431,7 @@ fn timestamps_are_exact() {
 
 #[test]
 fn compound_durations() {
-    let of = |text: &str| {
+    let reprint = |text: &str| {
         let filter = format!("CREATE SUBSCRIPTION n TO r WHERE a > {text}");
         match parse(&filter).map(|statement| statement.to_string()) {
             Ok(printed) => printed.split_once("> ").unwrap().1.to_owned(),
@@ -447,10 +447,10 @@ fn compound_durations() {
             "9223372036854775807ns",
         ),
     ] {
-        assert_eq!(of(text), printed);
+        assert_eq!(reprint(text), printed);
     }
     for wrong in ["1h30m", "1.5ns", "1e3s", "2w", "1H", "106752d"] {
-        assert_eq!(of(wrong), wrong);
+        assert_eq!(reprint(wrong), wrong);
     }
     for (nanos, text) in [
         (0, "0s"),

@@ -153,7 +153,7 @@ impl Call {
             when: When::Before,
             millis: None,
         });
-        let _held = self.cluster.counts.track_delayed();
+        let _delayed = self.cluster.counts.track_delayed();
         tokio::select! {
             () = waiter.wait() => Ok(()),
             _ = poll_fn(|context| self.answering.poll_reset(context)) => Err(Abort::Disconnected),

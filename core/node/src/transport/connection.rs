@@ -31,23 +31,23 @@ pub(crate) struct ConnectionControl {
 /// A switch that stalls a connection in both directions.
 #[derive(Default)]
 pub(crate) struct Silence {
-    holding: Mutex<Option<Vec<Waker>>>,
+    wakers: Mutex<Option<Vec<Waker>>>,
 }
 
 impl Silence {
     fn begin(&self) {
-        self.holding.lock().get_or_insert_with(Vec::new);
+        self.wakers.lock().get_or_insert_with(Vec::new);
     }
 
     fn end(&self) {
-        for waker in self.holding.lock().take().unwrap_or_default() {
+        for waker in self.wakers.lock().take().unwrap_or_default() {
             waker.wake();
         }
     }
 
     /// Returns whether I/O is stalled, and if so registers the waker.
     fn poll_stalled(&self, context: &Context<'_>) -> bool {
-        match self.holding.lock().as_mut() {
+        match self.wakers.lock().as_mut() {
             Some(waiting) => {
                 if !waiting.iter().any(|waker| waker.will_wake(context.waker())) {
                     waiting.push(context.waker().clone());
@@ -62,9 +62,9 @@ impl Silence {
 impl ConnectionControl {
     /// Flushes the connection, as far as flow control allows.
     pub(crate) async fn flush(&self) {
-        let (done, settled) = oneshot::channel();
+        let (done, flushed) = oneshot::channel();
         if self.commands.send(ConnectionCommand::Flush(done)).is_ok() {
-            let _ = settled.await;
+            let _ = flushed.await;
         }
     }
 

@@ -62,10 +62,10 @@ async fn upload_creates_next_version(protocol: ProtocolVersion) {
         assert_eq!(installed(&reply), &expected);
     }
     let mut session = Session::open_ready(&address).await;
-    let described = session
+    let description = session
         .command(command(Some("d"), "DESCRIBE RESOURCE x;"))
         .await;
-    let resource = described.resource.unwrap();
+    let resource = description.resource.unwrap();
     assert_eq!(resource.latest_version, Some(2));
     let [first, _] = resource.versions.as_slice() else {
         panic!("{resource:?}")
@@ -149,8 +149,8 @@ async fn invalid_upload_installs_nothing(protocol: ProtocolVersion) {
     let reply = unstarted.upload_reply().await.unwrap();
     assert_eq!(reply.request_id, None);
     assert_eq!(failed(&reply).failure, UploadFailure::InvalidStream);
-    let described = node.describe("d", "RESOURCE x").await;
-    assert_eq!(described[1], "latest version: none");
+    let description = node.describe("d", "RESOURCE x").await;
+    assert_eq!(description[1], "latest version: none");
 }
 
 // rule: U-4
@@ -505,10 +505,10 @@ async fn restore_resumes_generation(protocol: ProtocolVersion) {
         (DomainStatus::Running, 2)
     );
     assert_eq!((domain.resource_versions, domain.models), (1, 2));
-    let described = node.describe("d", "DOMAIN").await;
-    assert_eq!(described[1..3], ["status: running", "start version: 2"]);
-    let described = node.describe("d", "RESOURCE x").await;
-    assert_eq!(described[1], "latest version: 1");
+    let description = node.describe("d", "DOMAIN").await;
+    assert_eq!(description[1..3], ["status: running", "start version: 2"]);
+    let description = node.describe("d", "RESOURCE x").await;
+    assert_eq!(description[1], "latest version: 1");
 }
 
 // rule: RP-2, RP-4, RP-5

@@ -702,13 +702,13 @@ async fn inspection_lists_operations(protocol: ProtocolVersion) {
             InspectionDisposition::InspectionRejected(it) if it.rejection == reason
         ));
     }
-    let described = session
+    let description = session
         .command(command(Some("d"), "DESCRIBE TRANSACTION;"))
         .await;
-    assert_eq!(described.inspection.unwrap().report, inspected.report);
+    assert_eq!(description.inspection.unwrap().report, inspected.report);
     let head = format!("transaction: {id}\ndomain: d\nstate: OPEN\noperations: 2 accepted");
-    assert!(described.message.starts_with(&head));
-    assert!(described
+    assert!(description.message.starts_with(&head));
+    assert!(description
         .message
         .contains("operation 1: CREATE_CONFIGURATION kind=schema name=t"));
     let shown = session.command(command(None, "SHOW TRANSACTIONS;")).await;

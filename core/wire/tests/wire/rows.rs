@@ -278,15 +278,15 @@ fn cell_type_must_match_field() {
 #[test]
 fn fixed_list_length_must_match() {
     let fields = schema(&[field("a", fixed(scalar(ScalarType::U8), 2))]);
-    let of = |count| vec![list_cell(vec![u8_cell(1); count])];
-    assert!(check(&fields, None, &[of(2)]).is_ok());
+    let list_row = |count| vec![list_cell(vec![u8_cell(1); count])];
+    assert!(check(&fields, None, &[list_row(2)]).is_ok());
     for count in [0, 1, 3] {
-        assert!(refusal(&fields, None, &[of(count)]).contains("elements, not 2"));
+        assert!(refusal(&fields, None, &[list_row(count)]).contains("elements, not 2"));
     }
     let nested = schema(&[field("a", list(fixed(scalar(ScalarType::U8), 2)))]);
-    let of = |count| vec![list_cell(vec![list_cell(vec![u8_cell(1); count])])];
-    assert!(check(&nested, None, &[of(2)]).is_ok());
-    assert!(refusal(&nested, None, &[of(1)]).contains("elements, not 2"));
+    let list_row = |count| vec![list_cell(vec![list_cell(vec![u8_cell(1); count])])];
+    assert!(check(&nested, None, &[list_row(2)]).is_ok());
+    assert!(refusal(&nested, None, &[list_row(1)]).contains("elements, not 2"));
 }
 
 // rule: R-2
@@ -473,9 +473,9 @@ fn received_rows_can_be_forwarded() {
     )
     .unwrap();
     let message = decode_server(&Frame::copy_from(&bytes).in_dialect(newest())).unwrap();
-    let again = encode_server_in(&message, &newest()).unwrap();
+    let reencoded = encode_server_in(&message, &newest()).unwrap();
     assert_eq!(
-        decode_rows_frame(&again).to_values().unwrap(),
+        decode_rows_frame(&reencoded).to_values().unwrap(),
         decode_rows_frame(&bytes).to_values().unwrap()
     );
 }
@@ -504,7 +504,7 @@ fn any_field() -> impl Strategy<Value = RowField> {
 /// A value of a type, drawn from a stream of numbers.
 fn random_value(field_type: &FieldType, next: &mut impl FnMut() -> u64) -> CellValue {
     let (element, count) = match &field_type.shape {
-        FieldTypeShape::ScalarFieldType(of) => return scalar_from_bits(of.scalar, next()),
+        FieldTypeShape::ScalarFieldType(shape) => return scalar_from_bits(shape.scalar, next()),
         FieldTypeShape::ListFieldType(list) => (&list.element, next() % 4),
         FieldTypeShape::FixedListFieldType(list) => (&list.element, list.length.into()),
     };

@@ -51,7 +51,7 @@ struct Tracker {
     batches: BTreeMap<Tag, std::ops::Range<u64>>,
     admitted: BTreeMap<Tag, bool>,
     outcomes: BTreeMap<Tag, String>,
-    fates: BTreeMap<u64, RowOutcome>,
+    row_outcomes: BTreeMap<u64, RowOutcome>,
     next: u64,
 }
 
@@ -88,7 +88,7 @@ impl Tracker {
             batches: BTreeMap::new(),
             admitted: BTreeMap::new(),
             outcomes: BTreeMap::new(),
-            fates: BTreeMap::new(),
+            row_outcomes: BTreeMap::new(),
             next: 0,
         }
     }
@@ -140,7 +140,7 @@ impl Tracker {
         }
         let index = delivery % self.open.len();
         let (consumer, received) = self.open.remove(index);
-        let (decision, reason, fate) = match decision {
+        let (decision, reason, row_outcome) = match decision {
             0..=2 => (
                 EmitterBatchDecision::Ack,
                 "",
@@ -156,11 +156,14 @@ impl Tracker {
         let rows = delivered_ids(&self.run, &received);
         let settlement = self.run.settle(consumer, &received, decision, reason);
         if settlement == EmitterSettlement::Confirmed {
-            for row in fate
+            for row in row_outcome
                 .into_iter()
-                .flat_map(|fate| rows.iter().map(move |row| (*row, fate)))
+                .flat_map(|row_outcome| rows.iter().map(move |row| (*row, row_outcome)))
             {
-                assert!(self.fates.insert(row.0, row.1).is_none(), "settled twice");
+                assert!(
+                    self.row_outcomes.insert(row.0, row.1).is_none(),
+                    "settled twice"
+                );
             }
         } else {
             assert!(matches!(
@@ -218,7 +221,7 @@ impl Tracker {
     fn check(&self) {
         let flow = self.run.world.domains["d"].flow.as_ref().unwrap();
         let census = flow.count_rows_by_stage();
-        let settled = self.fates.len() as u64;
+        let settled = self.row_outcomes.len() as u64;
         assert_eq!(
             census.iter().sum::<u64>() + settled,
             self.rows(true),
@@ -227,19 +230,21 @@ impl Tracker {
         // Every pending share belongs to a row in the graph.
         assert!(flow.ledger.pending() <= census.iter().sum::<u64>());
         for (tag, range) in &self.batches {
-            let fates = range.clone().map(|row| self.fates.get(&row));
+            let row_outcomes = range.clone().map(|row| self.row_outcomes.get(&row));
             match self.outcomes.get(tag).map(String::as_str) {
-                Some("Completed") => assert!(fates
+                Some("Completed") => assert!(row_outcomes
                     .into_iter()
-                    .all(|fate| fate == Some(&RowOutcome::Acknowledged))),
+                    .all(|row_outcome| row_outcome == Some(&RowOutcome::Acknowledged))),
                 Some("Rejected") => {
-                    assert!(fates
+                    assert!(row_outcomes
                         .into_iter()
-                        .any(|fate| fate == Some(&RowOutcome::Rejected)));
+                        .any(|row_outcome| row_outcome == Some(&RowOutcome::Rejected)));
                 }
                 // The rows are still processed, but their outcome is not reported.
                 Some("AckTimedOut" | "UnknownInterrupted") | None => (),
-                Some(_) => assert!(fates.into_iter().all(|fate| fate.is_none())),
+                Some(_) => assert!(row_outcomes
+                    .into_iter()
+                    .all(|row_outcome| row_outcome.is_none())),
             }
         }
     }
@@ -278,19 +283,19 @@ proptest! {
     // rule: P-5, EC-5
     #[test]
     fn every_row_is_accounted_for(steps in steps()) {
-        let mut book = Tracker::new();
+        let mut tracker = Tracker::new();
         for step in &steps {
-            book.step(step);
-            book.check();
+            tracker.step(step);
+            tracker.check();
         }
-        for consumer in book.consumers.clone() {
-            book.run.world.close_consumer(book.run.now, consumer);
+        for consumer in tracker.consumers.clone() {
+            tracker.run.world.close_consumer(tracker.run.now, consumer);
         }
-        book.take();
-        book.finish();
-        book.check();
-        prop_assert_eq!(book.fates.len() as u64, book.rows(true));
-        let flow = book.run.world.domains["d"].flow.as_ref().unwrap();
+        tracker.take();
+        tracker.finish();
+        tracker.check();
+        prop_assert_eq!(tracker.row_outcomes.len() as u64, tracker.rows(true));
+        let flow = tracker.run.world.domains["d"].flow.as_ref().unwrap();
         prop_assert_eq!(flow.count_rows_by_stage().iter().sum::<u64>(), 0);
         prop_assert_eq!(flow.ledger.pending(), 0);
     }

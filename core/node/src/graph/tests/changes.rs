@@ -117,7 +117,7 @@ fn restart_begins_empty_generation() {
         .unwrap_err();
     assert_eq!(refusal, EmitterOpenRefusal::DomainStopped);
     assert_eq!(
-        run.described("DESCRIBE INGESTOR i", &["status", "admission", "producers"]),
+        run.describe_values("DESCRIBE INGESTOR i", &["status", "admission", "producers"]),
         ["stopped", "suspended", "0"]
     );
     run.execute("START");
@@ -333,10 +333,10 @@ fn paced_simulation_completes() {
             "admitted batches",
         ];
         let query = format!("DESCRIBE INGESTOR {name}");
-        assert_eq!(run.described(&query, &lines), ["1", "0", "0", "50"]);
+        assert_eq!(run.describe_values(&query, &lines), ["1", "0", "0", "50"]);
         let lines = ["consumers", "retained batches"];
         assert_eq!(
-            run.described("DESCRIBE EMITTER observed_readings", &lines),
+            run.describe_values("DESCRIBE EMITTER observed_readings", &lines),
             ["3", "0"]
         );
     }

@@ -229,12 +229,18 @@ fn closing_consumer_redelivers_to_others() {
     let first = run.delivery(one);
     let parked = run.park(one);
     let lines = ["consumers", "retained batches"];
-    assert_eq!(run.described("DESCRIBE EMITTER e", &lines), ["1", "1"]);
+    assert_eq!(
+        run.describe_values("DESCRIBE EMITTER e", &lines),
+        ["1", "1"]
+    );
     assert!(run.world.close_consumer(run.now, one));
     assert!(!run.world.close_consumer(run.now, one));
     run.gather();
     assert_eq!(run.answer(parked), Some(None));
-    assert_eq!(run.described("DESCRIBE EMITTER e", &lines), ["0", "1"]);
+    assert_eq!(
+        run.describe_values("DESCRIBE EMITTER e", &lines),
+        ["0", "1"]
+    );
     assert_eq!(
         run.settle(one, &first, EmitterBatchDecision::Ack, ""),
         EmitterSettlement::ConsumerEnded
@@ -248,7 +254,10 @@ fn closing_consumer_redelivers_to_others() {
     assert_ne!(second.reference, first.reference);
     run.ack(two, &second);
     run.assert_outcome(tag, "Completed");
-    assert_eq!(run.described("DESCRIBE EMITTER e", &lines), ["1", "0"]);
+    assert_eq!(
+        run.describe_values("DESCRIBE EMITTER e", &lines),
+        ["1", "0"]
+    );
 }
 
 // rule: EC-4, EC-6
@@ -487,7 +496,7 @@ fn full_emitter_applies_backpressure() {
     // A detached emitter needs no ACKs, but its buffers and the relay's are bounded.
     let kept = completed(&mut run, 0);
     assert!(kept < 40, "{kept}");
-    let retained = run.described("DESCRIBE EMITTER e", &["retained batches"]);
+    let retained = run.describe_values("DESCRIBE EMITTER e", &["retained batches"]);
     assert_eq!(retained, ["32"]);
     let consumer = run.consumer("e", "s", 1);
     for _ in 0..5 {

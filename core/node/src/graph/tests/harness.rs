@@ -301,7 +301,7 @@ impl Run {
     }
 
     /// The lines of a description with these keys.
-    pub(crate) fn described(&mut self, query: &str, keys: &[&str]) -> Vec<String> {
+    pub(crate) fn describe_values(&mut self, query: &str, keys: &[&str]) -> Vec<String> {
         let text = self.execute(query);
         keys.iter()
             .map(|key| {

@@ -255,7 +255,7 @@ fn window_limits_outstanding_batches() {
     run.assert_outcome(third, "Busy");
     let counts = ["producers", "outstanding batches", "admitted batches"];
     assert_eq!(
-        run.described("DESCRIBE INGESTOR i", &counts),
+        run.describe_values("DESCRIBE INGESTOR i", &counts),
         ["2", "2", "2"]
     );
     let consumer = run.consumer("e", "s", 4);
@@ -277,7 +277,7 @@ fn window_limits_outstanding_batches() {
         "admitted batches",
     ];
     assert_eq!(
-        run.described("DESCRIBE INGESTOR i", &all),
+        run.describe_values("DESCRIBE INGESTOR i", &all),
         ["running", "open", "0", "0", "3"]
     );
     assert!(run.execute("SHOW INGESTORS").starts_with("i "));
@@ -357,12 +357,18 @@ fn batches_survive_session_loss() {
     run.world.abandon_producer(run.now, producer);
     run.gather();
     let counts = ["producers", "outstanding batches"];
-    assert_eq!(run.described("DESCRIBE INGESTOR i", &counts), ["0", "1"]);
+    assert_eq!(
+        run.describe_values("DESCRIBE INGESTOR i", &counts),
+        ["0", "1"]
+    );
     let consumer = run.consumer("e", "s", 4);
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
     assert_eq!(run.take_outcome(tag), None);
-    assert_eq!(run.described("DESCRIBE INGESTOR i", &counts), ["0", "0"]);
+    assert_eq!(
+        run.describe_values("DESCRIBE INGESTOR i", &counts),
+        ["0", "0"]
+    );
     assert!(run.seen.is_empty());
 }
 
@@ -380,7 +386,7 @@ fn suspend_and_resume_ingestor() {
     let (_, opened) = run.opened_producer("i", "s", 1);
     assert_eq!(opened.admission, ProducerAdmission::Suspended);
     assert_eq!(
-        run.described("DESCRIBE INGESTOR i", &["admission"]),
+        run.describe_values("DESCRIBE INGESTOR i", &["admission"]),
         ["suspended"]
     );
     // Admitted batches are still processed.
@@ -693,7 +699,10 @@ fn defective_batches_are_refused() {
     }
     assert!(rows_seen(&mut run, &opened).is_empty());
     let counts = ["outstanding batches", "admitted batches"];
-    assert_eq!(run.described("DESCRIBE INGESTOR i", &counts), ["0", "0"]);
+    assert_eq!(
+        run.describe_values("DESCRIBE INGESTOR i", &counts),
+        ["0", "0"]
+    );
     let tag = run.submit_stream(producer, &good);
     run.assert_outcome(tag, "Completed");
 }
