@@ -33,6 +33,9 @@ if sys.platform == "win32":  # pragma: no cover
     def sync_directory(path: Path) -> None:
         pass
 
+    def make_private(path: str) -> None:
+        pass
+
     def register_at_fork(**hooks: Callable[[], object]) -> None:
         pass
 
@@ -65,6 +68,11 @@ else:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
+
+    def make_private(path: str) -> None:
+        """Restrict a file to its owner."""
+        if os.stat(path).st_mode & 0o077:
+            os.chmod(path, 0o600)
 
     register_at_fork = os.register_at_fork
 

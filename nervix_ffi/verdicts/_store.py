@@ -20,7 +20,7 @@ from queue import Empty, SimpleQueue
 from typing import IO, Any, TypeVar
 
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._platform import register_at_fork, try_lock
+from nervix_ffi._platform import make_private, register_at_fork, try_lock
 from nervix_ffi.errors import ClosedError, Error
 
 #: How often to check for changes that send no notification, such as those of other processes.
@@ -133,8 +133,7 @@ class JournalFile:
         self.atomically(self._ensure_schema)
         for suffix in ("", "-wal", "-shm"):
             with suppress(FileNotFoundError):
-                if os.stat(self.path + suffix).st_mode & 0o077:
-                    os.chmod(self.path + suffix, 0o600)
+                make_private(self.path + suffix)
         self._execute("PRAGMA journal_mode = WAL")
         # The kernel releases this lock however the process exits.
         self._lock_file = _create_private(self._lock_path(self.process))

@@ -51,7 +51,7 @@ def test_docstring_example(
         if test.examples
     )
     output: list[str] = []
-    doctest.DocTestRunner().run(test, out=output.append)
+    doctest.DocTestRunner(verbose=False).run(test, out=output.append)
     assert not output, "".join(output)
 
 
