@@ -28,20 +28,20 @@ struct Header {
 }
 
 fn without_comments(text: &str) -> String {
-    let (mut rest, mut plain) = (text, String::new());
+    let (mut rest, mut stripped_text) = (text, String::new());
     while let Some((before, after)) = rest.split_once("/*") {
-        plain += before;
+        stripped_text += before;
         rest = after.split_once("*/").map_or("", |(_, after)| after);
     }
-    plain += rest;
-    let lines = plain
+    stripped_text += rest;
+    let lines = stripped_text
         .lines()
         .filter(|line| !line.starts_with('#') && !line.starts_with("extern \"C\""));
     lines.collect::<Vec<_>>().join(" ")
 }
 
 /// Splits `const uint8_t **name`.
-fn named(text: &str) -> Named {
+fn parse_declaration(text: &str) -> Named {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let at = text.rfind([' ', '*']).map_or(0, |at| at + 1);
     Named {
@@ -71,9 +71,12 @@ impl Header {
             let (object, _) = object.split_once(' ').expect("an object has a name");
             self.objects.push(object.to_owned());
         } else if let Some((head, parameters)) = text.split_once('(') {
-            let parameters = parameters.trim_end_matches(')').split(',').map(named);
+            let parameters = parameters
+                .trim_end_matches(')')
+                .split(',')
+                .map(parse_declaration);
             self.functions.push(Function {
-                head: named(head),
+                head: parse_declaration(head),
                 parameters: parameters.filter(|param| param.name != "void").collect(),
             });
         } else {
@@ -85,8 +88,8 @@ impl Header {
     }
 
     fn object(&self, base: &str) -> Option<String> {
-        let found = self.objects.iter().find(|object| *object == base)?;
-        Some(format!("Object::{}", camel(found)))
+        let object_name = self.objects.iter().find(|object| *object == base)?;
+        Some(format!("Object::{}", camel(object_name)))
     }
 
     /// Translates a C type to Rust.
@@ -133,7 +136,7 @@ impl Header {
     fn takes(&self, parameters: &[Named]) -> (String, usize) {
         let Named { kind, name } = &parameters[0];
         let next = parameters.get(1).map(|next| next.name.as_str());
-        let sized = next.is_some_and(|next| {
+        let has_length = next.is_some_and(|next| {
             next == format!("{name}_len") || next == format!("{name}_capacity")
         });
         let base = kind.strip_suffix("**");
@@ -144,8 +147,8 @@ impl Header {
         if let Some(object) = base.and_then(|base| self.object(base)) {
             return (format!("Param::Handles({object})"), 2);
         }
-        let pointed = kind.strip_suffix('*');
-        let base = pointed.map(|base| base.trim_start_matches("const "));
+        let pointee = kind.strip_suffix('*');
+        let base = pointee.map(|base| base.trim_start_matches("const "));
         if let Some(object) = base.and_then(|base| self.object(base)) {
             return (format!("Param::Handle({object})"), 1);
         }
@@ -153,12 +156,12 @@ impl Header {
             return (format!("Param::OutEnum(&{values:?})"), 1);
         }
         let takes = match kind.as_str() {
-            "const uint8_t*" if sized => return ("Param::Text".to_owned(), 2),
-            "const uint8_t**" if sized => return ("Param::Borrowed".to_owned(), 2),
-            "const void*" if sized => return ("Param::Read(1)".to_owned(), 2),
-            "const uint64_t*" if sized => return ("Param::Read(8)".to_owned(), 2),
-            "uint8_t*" | "void*" if sized => return ("Param::Fill(1)".to_owned(), 2),
-            "uint64_t*" if sized => return ("Param::Fill(8)".to_owned(), 2),
+            "const uint8_t*" if has_length => return ("Param::Text".to_owned(), 2),
+            "const uint8_t**" if has_length => return ("Param::Borrowed".to_owned(), 2),
+            "const void*" if has_length => return ("Param::Read(1)".to_owned(), 2),
+            "const uint64_t*" if has_length => return ("Param::Read(8)".to_owned(), 2),
+            "uint8_t*" | "void*" if has_length => return ("Param::Fill(1)".to_owned(), 2),
+            "uint64_t*" if has_length => return ("Param::Fill(8)".to_owned(), 2),
             "uint64_t*" if next == Some("resolved") => return ("Param::Pending".to_owned(), 3),
             "const uint64_t*" => "Param::Optional",
             "struct ArrowSchema*" => "Param::ArrowSchema",
@@ -235,20 +238,20 @@ fn camel(object: &str) -> String {
 
 /// Splits a header at top-level semicolons.
 fn declarations(text: &str) -> Vec<String> {
-    let (mut found, mut current, mut depth) = (Vec::new(), String::new(), 0);
+    let (mut items, mut current, mut depth) = (Vec::new(), String::new(), 0);
     for c in text.chars() {
         match c {
             '{' => depth += 1,
             '}' if depth > 0 => depth -= 1,
             ';' if depth == 0 => {
-                found.push(std::mem::take(&mut current));
+                items.push(std::mem::take(&mut current));
                 continue;
             }
             _ => {}
         }
         current.push(c);
     }
-    found
+    items
 }
 
 fn main() {

@@ -123,9 +123,9 @@ impl Builder {
 
     /// Returns a level's cell count, or `None` if it is inside a variable-length list.
     fn fixed_count(&self, field: &RowField, level: usize) -> Option<usize> {
-        let above = levels(&field.field_type).take(level);
+        let outer_levels = levels(&field.field_type).take(level);
         let mut cells = self.rows;
-        for level in above {
+        for level in outer_levels {
             match &level.shape {
                 FieldTypeShape::FixedListFieldType(list) => {
                     cells = cells.checked_mul(usize::try_from(list.length).ok()?)?;

@@ -58,13 +58,13 @@ impl Waker {
             return Vec::new();
         };
         let mut keys = lock(&self.shared.keys);
-        let taken = capacity.min(keys.len());
-        let rest = keys.split_off(taken);
-        let taken = std::mem::replace(&mut *keys, rest);
+        let count = capacity.min(keys.len());
+        let rest = keys.split_off(count);
+        let ready_keys = std::mem::replace(&mut *keys, rest);
         if keys.is_empty() {
             let _ = { reader }.read(&mut [0]);
         }
-        taken
+        ready_keys
     }
 
     pub(crate) fn wake(&self, key: u64) {

@@ -95,8 +95,8 @@ fn submit_deliver_and_settle() {
     assert_eq!(producer.admission(), ProducerAdmission::Open);
     assert_eq!(producer.state(), EndpointState::Active);
     assert_eq!(producer.reopen_reason(), None);
-    let sent = batch(fields(), 2);
-    let submission = producer.submit(&sent, None).unwrap();
+    let sent_batch = batch(fields(), 2);
+    let submission = producer.submit(&sent_batch, None).unwrap();
     assert_eq!(producer.pending().unwrap().len(), 1);
     let outcome = producer.rejoin(submission, None).unwrap();
     assert_eq!(outcome.result, SubmissionResult::Completed);
@@ -111,9 +111,9 @@ fn submit_deliver_and_settle() {
     }
     let delivery = consumer.next(None).unwrap();
     assert_eq!(delivery.raw().identity, [1; 16]);
-    assert_eq!(delivery.raw().batch, sent.stream().unwrap());
+    assert_eq!(delivery.raw().batch, sent_batch.stream().unwrap());
     let read = delivery.batch().unwrap();
-    assert_eq!(read.stream().unwrap(), sent.stream().unwrap());
+    assert_eq!(read.stream().unwrap(), sent_batch.stream().unwrap());
     // Decoding is cached and zero-copy.
     assert!(Arc::ptr_eq(&read, &delivery.batch().unwrap()));
     assert_eq!(read.stream().unwrap().as_ptr() as usize % 64, 0);
@@ -132,12 +132,12 @@ fn submit_deliver_and_settle() {
 #[test]
 fn refused_open_reports_reason() {
     let (_server, session) = connect();
-    let refused = session.open_ingestor(&endpoint_options("refused", &fields(), 1), None);
-    let error = refused.unwrap_err();
+    let open_result = session.open_ingestor(&endpoint_options("refused", &fields(), 1), None);
+    let error = open_result.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Rejected);
     assert_eq!(error.refusal, Some(OpenRefusal::EndpointNotFound));
-    let refused = session.open_ingestor(&endpoint_options("in", &fields(), 0), None);
-    assert_eq!(refused.unwrap_err().kind, ErrorKind::InvalidArgument);
+    let open_result = session.open_ingestor(&endpoint_options("in", &fields(), 0), None);
+    assert_eq!(open_result.unwrap_err().kind, ErrorKind::InvalidArgument);
 }
 
 // rule: P-3, P-4
@@ -201,8 +201,8 @@ fn reject_reason_length_is_checked() {
     producer.submit(&batch(fields(), 2), None).unwrap();
     let delivery = consumer.next(None).unwrap();
     for length in [0, 1025] {
-        let refused = delivery.reject(&"x".repeat(length), None).unwrap_err();
-        assert_eq!(refused.kind, ErrorKind::InvalidArgument);
+        let error = delivery.reject(&"x".repeat(length), None).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::InvalidArgument);
     }
     let longest = "x".repeat(1024);
     assert_eq!(
@@ -216,14 +216,14 @@ fn reject_reason_length_is_checked() {
 fn cancelled_wait_loses_no_delivery() {
     let (_server, session) = connect();
     let (producer, consumer) = (producer(&session), consumer(&session));
-    let short = Cancel::with_deadline(Duration::ZERO);
+    let expired_token = Cancel::with_deadline(Duration::ZERO);
     assert_eq!(
-        consumer.next(Some(&short)).unwrap_err().kind,
+        consumer.next(Some(&expired_token)).unwrap_err().kind,
         ErrorKind::Deadline
     );
     assert_eq!(
         producer
-            .submit(&batch(fields(), 2), Some(&short))
+            .submit(&batch(fields(), 2), Some(&expired_token))
             .unwrap_err()
             .kind,
         ErrorKind::Deadline

@@ -94,9 +94,12 @@ fn commands_round_trip() {
         assert_eq!(outcome.disposition, Disposition::Completed);
         assert_eq!(outcome.message.len(), query.len());
         assert_eq!(outcome.reference.as_deref(), Some(execution.reference()));
-        let sent = server.command();
-        assert_eq!((sent.query, sent.domain.as_deref()), (query, Some("d")));
-        assert_eq!(sent.execution_reference, execution.reference());
+        let sent_command = server.command();
+        assert_eq!(
+            (sent_command.query, sent_command.domain.as_deref()),
+            (query, Some("d"))
+        );
+        assert_eq!(sent_command.execution_reference, execution.reference());
     }
 }
 
@@ -165,7 +168,7 @@ fn refused_credentials_are_tried_once() {
     assert!(!server
         .rest()
         .iter()
-        .any(|seen| matches!(seen, ServerEvent::Opened(_) | ServerEvent::HalfClosed)));
+        .any(|event| matches!(event, ServerEvent::Opened(_) | ServerEvent::HalfClosed)));
 }
 
 // rule: T-5
@@ -177,7 +180,7 @@ fn http_401_is_authentication_failure() {
     assert!(!server
         .rest()
         .iter()
-        .any(|seen| matches!(seen, ServerEvent::Opened(_))));
+        .any(|event| matches!(event, ServerEvent::Opened(_))));
 }
 
 // rule: T-5
@@ -225,19 +228,19 @@ fn retry_reuses_reference() {
             (error.kind, error.reference.as_deref()),
             (ErrorKind::Uncertain, Some(execution.reference()))
         );
-        let (mut sent, mut opened) = (0, 0);
+        let (mut sent_count, mut opened) = (0, 0);
         drop(session);
         loop {
             match server.next() {
-                ServerEvent::Message(_) => sent += 1,
+                ServerEvent::Message(_) => sent_count += 1,
                 ServerEvent::Opened(_) => opened += 1,
                 ServerEvent::HalfClosed => panic!("{query}"),
                 // The last event ends either the session or a failed attempt.
-                ServerEvent::Reset(_) | ServerEvent::Lost if sent >= 2 => break,
+                ServerEvent::Reset(_) | ServerEvent::Lost if sent_count >= 2 => break,
                 ServerEvent::Reset(_) | ServerEvent::Lost => {}
             }
         }
-        assert!(sent >= 2 && opened >= 1, "{query}");
+        assert!(sent_count >= 2 && opened >= 1, "{query}");
     }
 }
 
@@ -258,7 +261,7 @@ fn malformed_frame_is_not_resent() {
     assert!(!server
         .rest()
         .iter()
-        .any(|seen| matches!(seen, ServerEvent::Message(_))));
+        .any(|event| matches!(event, ServerEvent::Message(_))));
 }
 
 // rule: T-8

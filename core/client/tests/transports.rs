@@ -72,9 +72,9 @@ impl Drop for LeakGuard {
         let started = Instant::now();
         while !std::thread::panicking() && count_resources() != self.before {
             let (now, before) = (count_resources(), self.before);
-            let late = started.elapsed() > TIMEOUT;
+            let timed_out = started.elapsed() > TIMEOUT;
             assert!(
-                !late,
+                !timed_out,
                 "(descriptors, threads) are {now:?} instead of {before:?}"
             );
             std::thread::sleep(Duration::from_millis(5));
@@ -112,7 +112,7 @@ fn assert_clean_message(error: &Error) {
 }
 
 /// Runs cases in parallel, since they mostly wait.
-fn each<T: Sync>(cases: &[T], run: impl Fn(&T) + Sync) {
+fn for_each_case<T: Sync>(cases: &[T], run: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for _ in 0..8 {
@@ -171,7 +171,7 @@ fn in_session(name: &str, end: End, fault: impl Fn(&mut Conn) + Send + Sync + 's
         (outcome, page.join().unwrap())
     });
     let reference = execution.reference().to_owned();
-    let sent = |times: usize| -> Vec<(usize, String)> {
+    let expected_commands = |times: usize| -> Vec<(usize, String)> {
         (0..times)
             .map(|number| (number, reference.clone()))
             .collect()
@@ -193,7 +193,7 @@ fn in_session(name: &str, end: End, fault: impl Fn(&mut Conn) + Send + Sync + 's
             assert_clean_message(&error);
             assert_eq!(error.kind, ErrorKind::Uncertain, "{name}: {error}");
             assert_eq!(error.reference.as_ref(), Some(&reference), "{name}");
-            assert_eq!(peer.commands(), sent(1), "{name}");
+            assert_eq!(peer.commands(), expected_commands(1), "{name}");
         }
     }
     if end == End::Refused {
@@ -206,10 +206,10 @@ fn in_session(name: &str, end: End, fault: impl Fn(&mut Conn) + Send + Sync + 's
         return;
     }
     // Running the execution again always recovers its outcome.
-    let again = session.execute(&execution, None);
-    assert!(again.is_ok(), "{name}: {again:?}");
+    let retry_result = session.execute(&execution, None);
+    assert!(retry_result.is_ok(), "{name}: {retry_result:?}");
     let times = if end == End::Continues { 1 } else { 2 };
-    assert_eq!(peer.commands(), sent(times), "{name}");
+    assert_eq!(peer.commands(), expected_commands(times), "{name}");
     assert_usable(&session, name);
     assert_eq!(peer.connections(), times, "{name}");
 }
@@ -252,8 +252,8 @@ fn at_start(name: &str, start: Start, fault: impl Fn(&mut Conn) + Send + Sync + 
         }
         (Err(error), Start::Fails | Start::Refused) => {
             assert_eq!(error.kind, ErrorKind::Connect, "{name}: {error}");
-            let named = error.message.contains(&peer.origin.to_string());
-            assert!(named, "{name}: {error}");
+            let names_origin = error.message.contains(&peer.origin.to_string());
+            assert!(names_origin, "{name}: {error}");
             1
         }
         (other, _) => panic!("{name}: {other:?}"),
@@ -315,7 +315,7 @@ const STATUSES: [&str; 22] = [
 #[test]
 fn grpc_status_during_session() {
     let _guard = LeakGuard::begin();
-    each(&STATUSES, |&status| {
+    for_each_case(&STATUSES, |&status| {
         let end = match status {
             "11" | "13" => End::LostWithoutResend,
             "16" => End::Refused,
@@ -332,7 +332,7 @@ fn grpc_status_during_session() {
 #[test]
 fn grpc_status_during_connect() {
     let _guard = LeakGuard::begin();
-    each(&STATUSES, |&status| {
+    for_each_case(&STATUSES, |&status| {
         let start = match status {
             "14" => Start::Retries,
             "16" => Start::Refused,
@@ -400,7 +400,7 @@ fn http_status_during_connect() {
         "200", "204", "301", "302", "307", "400", "401", "403", "404", "405", "408", "413", "415",
         "418", "429", "431", "500", "501", "502", "503", "504", "505", "599",
     ];
-    each(&statuses, |&status| {
+    for_each_case(&statuses, |&status| {
         let start = match status {
             "401" => Start::Refused,
             "429" | "502" | "503" | "504" => Start::Retries,
@@ -428,7 +428,7 @@ fn http_status_during_connect() {
 #[test]
 fn refused_reconnect_is_retried() {
     let _guard = LeakGuard::begin();
-    each(&["1", "8", "11", "13", "14"], |&status| {
+    for_each_case(&["1", "8", "11", "13", "14"], |&status| {
         let peer = Peer::start(move |conn| {
             if !conn.greet() || !conn.request() {
                 return;
@@ -456,8 +456,8 @@ fn refused_reconnect_is_retried() {
         let reference = execution.reference();
         // The refused call carried no frames, so the command is resent.
         let commands = peer.commands();
-        let sent = [(0, reference.to_owned()), (2, reference.to_owned())];
-        assert_eq!(commands, sent, "{status}");
+        let expected_commands = [(0, reference.to_owned()), (2, reference.to_owned())];
+        assert_eq!(commands, expected_commands, "{status}");
     });
 }
 
@@ -473,7 +473,7 @@ const CODES: [u32; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, u32:
 #[test]
 fn reset_loses_session() {
     let _guard = LeakGuard::begin();
-    each(&CODES, |&code| {
+    for_each_case(&CODES, |&code| {
         in_session(&format!("reset {code}"), End::Lost, move |conn| {
             conn.send(&reset(code))
         });
@@ -487,7 +487,7 @@ fn reset_loses_session() {
 #[test]
 fn goaway_excluding_stream_loses_session() {
     let _guard = LeakGuard::begin();
-    each(&CODES, |&code| {
+    for_each_case(&CODES, |&code| {
         in_session(&format!("goaway {code}"), End::Lost, move |conn| {
             conn.send(&go_away(NO_STREAM, code))
         });
@@ -501,7 +501,7 @@ fn goaway_excluding_stream_loses_session() {
 #[test]
 fn goaway_including_stream_keeps_session() {
     let _guard = LeakGuard::begin();
-    each(&CODES, |&code| {
+    for_each_case(&CODES, |&code| {
         let last = if code % 2 == 0 { STREAM } else { ANY_STREAM };
         in_session(&format!("goaway {code}"), End::Continues, move |conn| {
             conn.send(&go_away(last, code))
@@ -538,7 +538,7 @@ fn closed_connection_loses_session() {
 
 // ---- protocol violations
 
-fn repeated(bytes: &[u8], times: usize) -> Vec<u8> {
+fn repeat_bytes(bytes: &[u8], times: usize) -> Vec<u8> {
     bytes.repeat(times)
 }
 
@@ -642,11 +642,11 @@ fn invalid_frames() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "a window above its limit",
-            repeated(&window_update(0, 0x7fff_ffff), 2),
+            repeat_bytes(&window_update(0, 0x7fff_ffff), 2),
         ),
         (
             "a window of the stream above its limit",
-            repeated(&window_update(STREAM, 0x7fff_ffff), 2),
+            repeat_bytes(&window_update(STREAM, 0x7fff_ffff), 2),
         ),
         (
             "a window of a wrong length",
@@ -660,10 +660,10 @@ fn invalid_frames() -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn http2_violation_loses_session() {
     let _guard = LeakGuard::begin();
-    each(&invalid_frames(), |(name, bytes)| {
-        let (early, late) = (bytes.clone(), bytes.clone());
-        in_session(name, End::Lost, move |conn| conn.send(&late));
-        at_start(name, Start::Fails, move |conn| conn.send(&early));
+    for_each_case(&invalid_frames(), |(name, bytes)| {
+        let (early_bytes, late_bytes) = (bytes.clone(), bytes.clone());
+        in_session(name, End::Lost, move |conn| conn.send(&late_bytes));
+        at_start(name, Start::Fails, move |conn| conn.send(&early_bytes));
     });
     // Invalid only after the response headers.
     let second = fields(&[(":status", "200")]);
@@ -706,12 +706,12 @@ fn http2_violation_loses_session() {
             ),
         ),
         ("an answer that is too long", {
-            let long = "x".repeat(120);
-            let many = vec![("x-much", long.as_str()); 700];
+            let long_text = "x".repeat(120);
+            let large_headers = vec![("x-much", long_text.as_str()); 700];
             let block = fields(
                 &[
                     &[(":status", "200"), ("content-type", "application/grpc")],
-                    &many[..],
+                    &large_headers[..],
                 ]
                 .concat(),
             );
@@ -747,7 +747,7 @@ fn unusual_valid_frames_are_tolerated() {
         ("a priority", frame(PRIORITY, 0, STREAM, &[0, 0, 0, 3, 1])),
         (
             "empty DATA frames",
-            repeated(&frame(DATA, 0, STREAM, &[]), 3),
+            repeat_bytes(&frame(DATA, 0, STREAM, &[]), 3),
         ),
         ("padding alone", frame(DATA, PADDED, STREAM, &[3, 0, 0, 0])),
         ("a large window", window_update(0, 1 << 30)),
@@ -772,16 +772,20 @@ fn harmless_flood_uses_bounded_memory() {
     let _guard = LeakGuard::begin();
     let before = resident();
     let floods: [(&str, Vec<u8>, usize); 4] = [
-        ("pings", repeated(&frame(PING, 0, 0, &[7; 8]), 1000), 1000),
-        ("settings", repeated(&settings(&[]), 100), 100),
+        (
+            "pings",
+            repeat_bytes(&frame(PING, 0, 0, &[7; 8]), 1000),
+            1000,
+        ),
+        ("settings", repeat_bytes(&settings(&[]), 100), 100),
         (
             "frames of an unknown kind",
-            repeated(&frame(0xfa, 0, 0, &[1; 64]), 1000),
+            repeat_bytes(&frame(0xfa, 0, 0, &[1; 64]), 1000),
             0,
         ),
         (
             "priorities",
-            repeated(&frame(PRIORITY, 0, STREAM, &[0, 0, 0, 3, 1]), 1000),
+            repeat_bytes(&frame(PRIORITY, 0, STREAM, &[0, 0, 0, 3, 1]), 1000),
             0,
         ),
     ];
@@ -789,11 +793,11 @@ fn harmless_flood_uses_bounded_memory() {
         in_session(name, End::Continues, move |conn| {
             for _ in 0..100 {
                 conn.send(&bytes);
-                assert!(conn.acknowledged(answers));
+                assert!(conn.wait_for_acks(answers));
             }
         });
-        let grown = resident().saturating_sub(before);
-        assert!(grown < FLOOD_BOUND, "{name}: {grown} bytes");
+        let growth = resident().saturating_sub(before);
+        assert!(growth < FLOOD_BOUND, "{name}: {growth} bytes");
     }
 }
 
@@ -807,7 +811,7 @@ fn abusive_flood_disconnects_with_bounded_memory() {
             let name = format!("continuations of {size} bytes, {started}");
             let fault = move |conn: &mut Conn| {
                 conn.send(&frame(HEADERS, 0, STREAM, &[]));
-                let piece = repeated(&frame(CONTINUATION, 0, STREAM, &vec![0; size]), 10);
+                let piece = repeat_bytes(&frame(CONTINUATION, 0, STREAM, &vec![0; size]), 10);
                 // The client disconnects early.
                 while conn.try_send(&piece) {}
             };
@@ -820,16 +824,16 @@ fn abusive_flood_disconnects_with_bounded_memory() {
     }
     // Empty DATA frames bypass flow control.
     in_session("empty DATA frames", End::Lost, |conn| {
-        let empty = repeated(&frame(DATA, 0, STREAM, &[]), 1000);
+        let empty = repeat_bytes(&frame(DATA, 0, STREAM, &[]), 1000);
         while conn.try_send(&empty) {}
     });
     at_start("endless informational responses", Start::Fails, |conn| {
         let early_hints = fields(&[(":status", "103"), ("link", "</style.css>")]);
-        let early_hints = repeated(&frame(HEADERS, END_HEADERS, STREAM, &early_hints), 100);
+        let early_hints = repeat_bytes(&frame(HEADERS, END_HEADERS, STREAM, &early_hints), 100);
         while conn.try_send(&early_hints) {}
     });
-    let grown = resident().saturating_sub(before);
-    assert!(grown < FLOOD_BOUND, "{grown} bytes");
+    let growth = resident().saturating_sub(before);
+    assert!(growth < FLOOD_BOUND, "{growth} bytes");
 }
 
 // ---- silence
@@ -868,18 +872,18 @@ fn check_stall(
 #[test]
 fn stalled_server_is_replaced() {
     let _guard = LeakGuard::begin();
-    let long = format!("CREATE {};", "x".repeat(3 << 20));
+    let long_query = format!("CREATE {};", "x".repeat(3 << 20));
     check_stall("answering", "CREATE X;", |conn, _| {
         if conn.open() {
             while conn.next().is_some() {}
         }
     });
-    check_stall("reading", &long, |conn, until| {
+    check_stall("reading", &long_query, |conn, until| {
         if conn.open() {
             conn.stall(until);
         }
     });
-    check_stall("reading, with no room left", &long, |conn, until| {
+    check_stall("reading, with no room left", &long_query, |conn, until| {
         if conn.greet_with(&settings(&[(4, 0)])) && conn.request() {
             conn.lead();
             conn.stall(until);
@@ -900,7 +904,7 @@ fn stalled_server_is_replaced() {
     });
     check_stall("reading, and pings without end", "CREATE X;", |conn, _| {
         if conn.open() && conn.next().is_some() {
-            let pings = repeated(&frame(PING, 0, 0, &[7; 8]), 1000);
+            let pings = repeat_bytes(&frame(PING, 0, 0, &[7; 8]), 1000);
             while conn.try_send(&pings) {}
         }
     });
@@ -966,7 +970,7 @@ fn missing_leader_announcement_times_out() {
         }),
         ("pings", |conn| {
             if conn.greet() && conn.request() {
-                while conn.try_send(&frame(PING, 0, 0, &[7; 8])) && conn.acknowledged(1) {}
+                while conn.try_send(&frame(PING, 0, 0, &[7; 8])) && conn.wait_for_acks(1) {}
             }
         }),
     ];

@@ -304,10 +304,10 @@ impl Exchange {
         }
     }
 
-    pub(crate) fn find_request(&self, wanted: &PendingRequest) -> Option<u64> {
+    pub(crate) fn find_request(&self, target: &PendingRequest) -> Option<u64> {
         self.pending
             .iter()
-            .find(|(_, pending)| pending.purpose == *wanted)
+            .find(|(_, pending)| pending.purpose == *target)
             .map(|(id, _)| *id)
     }
 

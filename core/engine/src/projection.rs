@@ -112,14 +112,14 @@ impl DomainClock {
         let (earliest, newest) = kept_centers(paced, utc)?;
         let period = i128::from(paced.period_nanos);
         let since = i128::from(event) - i128::from(paced.logical_origin_unix_nanos);
-        let Some(below) = since.checked_div_euclid(period) else {
+        let Some(floor_index) = since.checked_div_euclid(period) else {
             return Ok(false);
         };
-        let near = |index: i128| {
+        let is_within_skew = |index: i128| {
             let distance = since - index.clamp(earliest, newest) * period;
             distance.unsigned_abs() <= u128::from(paced.skew_nanos)
         };
-        Ok(near(below) || near(below.saturating_add(1)))
+        Ok(is_within_skew(floor_index) || is_within_skew(floor_index.saturating_add(1)))
     }
 }
 
@@ -214,7 +214,7 @@ mod tests {
     // rule: B-11
     #[test]
     fn gaps_between_centers_admit_nothing() {
-        let gapped = clock(100, 10, 0, 0, 1.0);
+        let clock_with_gaps = clock(100, 10, 0, 0, 1.0);
         for (event, admitted) in [
             (0, true),
             (10, true),
@@ -224,14 +224,20 @@ mod tests {
             (-10, true),
             (-11, false),
         ] {
-            assert_eq!(gapped.admits(250, event).unwrap(), admitted, "{event}");
+            assert_eq!(
+                clock_with_gaps.admits(250, event).unwrap(),
+                admitted,
+                "{event}"
+            );
         }
         // The newest center is 200: 210 is its last event, though 290 is near a later one.
-        assert!(gapped.admits(250, 210).unwrap() && !gapped.admits(250, 290).unwrap());
+        assert!(
+            clock_with_gaps.admits(250, 210).unwrap() && !clock_with_gaps.admits(250, 290).unwrap()
+        );
         // 256 centers are kept.
         assert!(
-            gapped.admits(100 * 300, 100 * 45).unwrap()
-                && !gapped.admits(100 * 300, 100 * 44).unwrap()
+            clock_with_gaps.admits(100 * 300, 100 * 45).unwrap()
+                && !clock_with_gaps.admits(100 * 300, 100 * 44).unwrap()
         );
     }
 

@@ -74,7 +74,7 @@ impl Backoff {
 #[derive(Debug)]
 pub(crate) struct ServerList {
     seeds: Vec<Origin>,
-    learned: VecDeque<Origin>,
+    discovered_origins: VecDeque<Origin>,
     last_used: Option<Origin>,
 }
 
@@ -89,7 +89,7 @@ impl ServerList {
         };
         Self {
             seeds,
-            learned: VecDeque::new(),
+            discovered_origins: VecDeque::new(),
             last_used: None,
         }
     }
@@ -106,13 +106,13 @@ impl ServerList {
     }
 
     pub(crate) fn learn(&mut self, origin: &Origin) {
-        if self.seeds.contains(origin) || self.learned.contains(origin) {
+        if self.seeds.contains(origin) || self.discovered_origins.contains(origin) {
             return;
         }
-        if self.learned.len() >= MAX_LEARNED_SERVERS {
-            self.learned.pop_front();
+        if self.discovered_origins.len() >= MAX_LEARNED_SERVERS {
+            self.discovered_origins.pop_front();
         }
-        self.learned.push_back(origin.clone());
+        self.discovered_origins.push_back(origin.clone());
     }
 
     pub(crate) fn mark_used(&mut self, origin: &Origin) {
@@ -128,7 +128,7 @@ impl ServerList {
         deduplicate(
             self.seeds
                 .iter()
-                .chain(&self.learned)
+                .chain(&self.discovered_origins)
                 .chain(&self.last_used),
         )
     }

@@ -108,10 +108,11 @@ impl ArrowArrayStream {
         schema: &Arc<RowSchema>,
         options: &Options,
     ) -> FfiResult<Result<Batch, DataError>> {
-        let given = self.schema()?;
-        let columns = Self::columns(&given)?;
+        let source_schema = self.schema()?;
+        let columns = Self::columns(&source_schema)?;
         let conversion = Conversion::new(schema, &columns, options).and_then(|conversion| {
-            conversion.check_pandas_index(|| given.metadata().ok()?.get("pandas").cloned())?;
+            conversion
+                .check_pandas_index(|| source_schema.metadata().ok()?.get("pandas").cloned())?;
             Ok(conversion)
         });
         Ok(match conversion {

@@ -13,9 +13,9 @@ use crate::arguments::{
 
 pub(crate) fn batch_error(refusal: Refusal) -> Error {
     match refusal {
-        Refusal::Argument(why) => Error::new(ErrorKind::InvalidArgument, why),
-        Refusal::Type(why) => Error::new(ErrorKind::Type, why),
-        Refusal::Stream(why) => Error::new(ErrorKind::Protocol, why),
+        Refusal::Argument(reason) => Error::new(ErrorKind::InvalidArgument, reason),
+        Refusal::Type(reason) => Error::new(ErrorKind::Type, reason),
+        Refusal::Stream(reason) => Error::new(ErrorKind::Protocol, reason),
     }
 }
 

@@ -62,7 +62,8 @@ export! {
         report: Out<*mut TextObject>,
     ) -> FfiResult {
         let result = read_text(&schema.0, block, &Options::parse(options).map_err(batch_error)?);
-        put_batch(result.map(|(batch, read)| (batch, text_report(&read, &[]))), out, report)
+        let result = result.map(|(batch, consumed)| (batch, text_report(&consumed, &[])));
+        put_batch(result, out, report)
     }
 
     fn nxx_infer_columns(

@@ -133,14 +133,14 @@ export! {
 
     fn nx_submission_outcome_refusal(outcome: &SubmissionOutcome, refusal: Out<i32>) -> FfiResult {
         match &outcome.result {
-            SubmissionResult::NotAdmitted(why) => refusal.put(refusal_numbers(*why).0),
+            SubmissionResult::NotAdmitted(reason) => refusal.put(refusal_numbers(*reason).0),
             _ => Err(missing_field("refusal")),
         }
     }
 
     fn nx_submission_outcome_defect(outcome: &SubmissionOutcome, defect: Out<i32>) -> FfiResult {
         let number = match &outcome.result {
-            SubmissionResult::NotAdmitted(why) => refusal_numbers(*why).1,
+            SubmissionResult::NotAdmitted(reason) => refusal_numbers(*reason).1,
             _ => None,
         };
         defect.put(number.ok_or_else(|| missing_field("batch defect"))?)

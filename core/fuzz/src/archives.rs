@@ -2,14 +2,14 @@
 
 use nervix_wire::Frame;
 
-use crate::same;
+use crate::assert_same;
 
 macro_rules! round_trip {
     ($frame:expr, $decode:ident, $encode:ident) => {
         if let Ok(message) = nervix_wire::$decode($frame) {
             if let Ok(bytes) = nervix_wire::$encode(&message) {
                 let decoded = nervix_wire::$decode(&Frame::copy_from(&bytes)).unwrap();
-                same(&decoded, &message);
+                assert_same(&decoded, &message);
             }
         }
     };

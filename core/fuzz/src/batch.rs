@@ -17,20 +17,20 @@ fn read(batch: &Batch) {
         assert_eq!(batch.states(column).unwrap().count(), batch.rows());
         let count = levels(&field.field_type).count();
         assert_eq!(batch.cells(column, 0).unwrap(), batch.rows());
-        for (level, found) in levels(&field.field_type).enumerate() {
+        for (level, level_type) in levels(&field.field_type).enumerate() {
             let cells = batch.cells(column, level).unwrap();
-            match &found.shape {
+            match &level_type.shape {
                 FieldTypeShape::ListFieldType(_) => {
                     let offsets = batch.offsets(column, level).unwrap();
                     assert_eq!(offsets.len(), cells + 1);
                     assert_eq!(offsets[0], 0);
                     assert!(offsets.windows(2).all(|pair| pair[0] <= pair[1]));
-                    let inside = batch.cells(column, level + 1).unwrap() as u64;
-                    assert_eq!(offsets[cells], inside);
+                    let child_count = batch.cells(column, level + 1).unwrap() as u64;
+                    assert_eq!(offsets[cells], child_count);
                 }
                 FieldTypeShape::FixedListFieldType(list) => {
-                    let inside = batch.cells(column, level + 1).unwrap();
-                    assert_eq!(inside, cells * list.length as usize);
+                    let child_count = batch.cells(column, level + 1).unwrap();
+                    assert_eq!(child_count, cells * list.length as usize);
                 }
                 FieldTypeShape::ScalarFieldType(scalar) => match width(scalar.scalar) {
                     Some(width) => {
@@ -66,20 +66,20 @@ fn check_input(schema: &Arc<RowSchema>, stream: Bytes) -> bool {
         return false;
     };
     read(&batch);
-    let ours = batch.to_arrow().unwrap();
-    let data = ours.to_data();
+    let our_batch = batch.to_arrow().unwrap();
+    let data = our_batch.to_data();
     data.validate_full().unwrap();
     let (array, arrow_schema) = to_ffi(&data).unwrap();
     // SAFETY: both were just exported, and are consumed here.
     let imported = StructArray::from(unsafe { from_ffi(array, &arrow_schema) }.unwrap());
-    assert_eq!(imported, ours);
+    assert_eq!(imported, our_batch);
     let columns: Vec<_> = imported
         .columns()
         .iter()
         .map(|column| column.to_data())
         .collect();
     let copy = Batch::copy_from(Arc::clone(schema), batch.rows(), &columns).unwrap();
-    assert_eq!(copy.to_arrow().unwrap(), ours);
+    assert_eq!(copy.to_arrow().unwrap(), our_batch);
     true
 }
 
@@ -88,21 +88,21 @@ fn generate(u: &mut Unstructured<'_>) -> Result<()> {
         fields: generators::fields(u, false)?,
         branch: None,
     });
-    let built = generators::batch(u, &schema)?;
-    read(&built);
-    let stream = built.stream().unwrap().clone();
+    let original = generators::batch(u, &schema)?;
+    read(&original);
+    let stream = original.stream().unwrap().clone();
     assert!(
         check_input(&schema, stream.clone()),
         "a batch that was built reads"
     );
-    let mut damaged = stream.to_vec();
-    generators::damage(u, &mut damaged)?;
-    check_input(&schema, damaged.into());
-    let other = Arc::new(RowSchema {
+    let mut damaged_stream = stream.to_vec();
+    generators::damage(u, &mut damaged_stream)?;
+    check_input(&schema, damaged_stream.into());
+    let other_schema = Arc::new(RowSchema {
         fields: generators::fields(u, false)?,
         branch: None,
     });
-    check_input(&other, stream);
+    check_input(&other_schema, stream);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use nervix_wire::{client_request_id, decode_client, encode_client, Frame};
 
-use crate::same;
+use crate::assert_same;
 
 pub fn run(data: &[u8]) {
     let frame = Frame::copy_from(data);
@@ -12,6 +12,6 @@ pub fn run(data: &[u8]) {
     };
     assert_eq!(id, Some(message.request_id));
     if let Ok(bytes) = encode_client(&message) {
-        same(&decode_client(&Frame::copy_from(&bytes)).unwrap(), &message);
+        assert_same(&decode_client(&Frame::copy_from(&bytes)).unwrap(), &message);
     }
 }

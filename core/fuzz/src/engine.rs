@@ -41,7 +41,7 @@ const STATEMENTS: &[&str] = &[
 
 #[derive(Default)]
 struct Connection {
-    over: bool,
+    is_ended: bool,
     reset: bool,
     used: BTreeSet<u64>,
     flights: BTreeMap<u64, ClientRequest>,
@@ -51,7 +51,7 @@ struct Harness {
     engine: Engine,
     now: u64,
     secure: bool,
-    named: BTreeSet<String>,
+    known_origins: BTreeSet<String>,
     calls: BTreeMap<CallId, bool>,
     executions: Vec<ExecutionId>,
     prepared: u64,
@@ -63,7 +63,7 @@ struct Harness {
     commands: HashMap<String, CommandRequest>,
     /// Archive steps in flight.
     steps: BTreeSet<ConnId>,
-    shut: bool,
+    is_shut_down: bool,
 }
 
 impl Harness {
@@ -89,16 +89,16 @@ impl Harness {
                 Output::Open { conn, origin } => {
                     let origin = origin.to_string();
                     assert!(
-                        self.named.contains(&origin),
+                        self.known_origins.contains(&origin),
                         "unknown origin {origin} (D-2)"
                     );
                     assert!(
                         !self.secure || origin.starts_with("https:"),
                         "{origin} after https (T-2)"
                     );
-                    assert!(!self.shut, "{origin} is opened after the end");
-                    let fresh = self.connections.insert(conn, Connection::default());
-                    assert!(fresh.is_none(), "{conn:?} opened twice");
+                    assert!(!self.is_shut_down, "{origin} is opened after the end");
+                    let previous = self.connections.insert(conn, Connection::default());
+                    assert!(previous.is_none(), "{conn:?} opened twice");
                 }
                 Output::Send { conn, frame } => {
                     let message = decode_client(&Frame::copy_from(&frame.to_vec()))
@@ -108,7 +108,7 @@ impl Harness {
                         .get_mut(&conn)
                         .expect("sent on an opened one");
                     assert!(
-                        !connection.over,
+                        !connection.is_ended,
                         "sent on {conn:?} after its end: {message:?}"
                     );
                     assert!(
@@ -143,12 +143,12 @@ impl Harness {
                     connection
                         .flights
                         .insert(message.request_id, message.request);
-                    let counted = connection
+                    let in_flight = connection
                         .flights
                         .values()
                         .filter(|flight| !matches!(flight, ClientRequest::SubmitBatchRequest(_)))
                         .count();
-                    assert!(counted <= 64, "{counted} requests in flight (C-6)");
+                    assert!(in_flight <= 64, "{in_flight} requests in flight (C-6)");
                 }
                 Output::Reset { conn } => {
                     let connection = self
@@ -156,7 +156,7 @@ impl Harness {
                         .get_mut(&conn)
                         .expect("a reset of an opened one");
                     assert!(!connection.reset, "{conn:?} reset twice");
-                    (connection.reset, connection.over) = (true, true);
+                    (connection.reset, connection.is_ended) = (true, true);
                 }
                 Output::Archive { conn, .. } => {
                     assert!(self.steps.insert(conn), "{conn:?} begun twice");
@@ -168,13 +168,13 @@ impl Harness {
                 Output::Done { call, result } => {
                     let waiting = self.calls.get_mut(&call).expect("a call that was made");
                     assert!(std::mem::take(waiting), "{call:?} answered twice");
-                    self.done(result);
+                    self.record_result(result);
                 }
             }
         }
     }
 
-    fn done(&mut self, result: std::result::Result<CallResult, Error>) {
+    fn record_result(&mut self, result: std::result::Result<CallResult, Error>) {
         match result {
             Ok(CallResult::Outcome(outcome)) => {
                 if let Some(opened) = &outcome.subscription {
@@ -233,22 +233,24 @@ impl Harness {
                     preview: u.ratio(1, 3)?.then(|| preview("t", 1, 2)),
                 };
                 // A retry repeats all of the original options, so that no new defaults apply.
-                let known = self.commands.values().filter(|sent| {
-                    let commits = sent.query.starts_with("COMMIT");
-                    let position = sent.expected_transaction_position;
-                    sent.domain.is_some()
+                let known_commands = self.commands.values().filter(|sent_command| {
+                    let commits = sent_command.query.starts_with("COMMIT");
+                    let position = sent_command.expected_transaction_position;
+                    sent_command.domain.is_some()
                         && position.is_some()
-                        && sent.expected_preview.is_some() == commits
+                        && sent_command.expected_preview.is_some() == commits
                 });
-                let repeated = known.min_by_key(|sent| &sent.execution_reference).cloned();
-                let (text, options) = match repeated {
-                    Some(sent) if u.ratio(1, 2)? => (
-                        sent.query,
+                let repeated_command = known_commands
+                    .min_by_key(|sent_command| &sent_command.execution_reference)
+                    .cloned();
+                let (text, options) = match repeated_command {
+                    Some(sent_command) if u.ratio(1, 2)? => (
+                        sent_command.query,
                         PrepareOptions {
-                            domain: sent.domain,
-                            reference: Some(sent.execution_reference),
-                            position: sent.expected_transaction_position,
-                            preview: sent.expected_preview,
+                            domain: sent_command.domain,
+                            reference: Some(sent_command.execution_reference),
+                            position: sent_command.expected_transaction_position,
+                            preview: sent_command.expected_preview,
                             transaction: None,
                         },
                     ),
@@ -361,12 +363,12 @@ impl Harness {
 
     /// An answer that suits a request.
     fn suitable(&self, u: &mut Unstructured<'_>, request: &ClientRequest) -> Result<ReplyBody> {
-        let which = u.int_in_range(0..=9_u8)?;
-        let status = || transaction("t", u64::from(which));
+        let choice = u.int_in_range(0..=9_u8)?;
+        let status = || transaction("t", u64::from(choice));
         Ok(match request {
             ClientRequest::CommandRequest(command) => {
                 let reference = &command.execution_reference;
-                match which {
+                match choice {
                     0 => redirect(reference, None),
                     1 => redirect(reference, Some(endpoints("node-2", Some("http://b:2")))),
                     2 => unknown(reference),
@@ -382,56 +384,56 @@ impl Harness {
             }
             ClientRequest::SubscribeRequest(subscribe) => {
                 let name = subscribe.statement.split_whitespace().nth(2).unwrap_or("s");
-                match which {
+                match choice {
                     0 => not_opened("no"),
                     _ => opened(name, u.int_in_range(1..=3)?, numbers()),
                 }
             }
-            ClientRequest::UnsubscribeRequest(request) => match which {
+            ClientRequest::UnsubscribeRequest(request) => match choice {
                 0 => not_deleted("no"),
                 _ => deleted(&request.subscription, u.int_in_range(1..=3)?),
             },
-            ClientRequest::AttachDomainClockRequest(attach) => match which {
+            ClientRequest::AttachDomainClockRequest(attach) => match choice {
                 0 => clock_already_attached(&attach.domain),
                 1 => clock_domain_not_found(&attach.domain),
                 2 => clock_attach_failed("no"),
                 _ => clock_attached(&attach.domain, clock(u.int_in_range(1..=3)?, paced())),
             },
-            ClientRequest::DetachDomainClockRequest(detach) => match which {
+            ClientRequest::DetachDomainClockRequest(detach) => match choice {
                 0 => clock_not_attached(&detach.domain),
                 1 => clock_detach_failed("no"),
                 _ => clock_detached(&detach.domain),
             },
-            ClientRequest::OpenIngestorRequest(open) => match which {
+            ClientRequest::OpenIngestorRequest(open) => match choice {
                 0 | 1 => producer_refused(*u.choose(ProducerRefusal::ALL)?),
                 _ => producer_opened(ingestor(&open.domain, &open.ingestor)),
             },
-            ClientRequest::OpenEmitterRequest(open) => match which {
+            ClientRequest::OpenEmitterRequest(open) => match choice {
                 0 | 1 => consumer_refused(*u.choose(EmitterOpenRefusal::ALL)?),
                 _ => consumer_opened(emitter(&open.domain, &open.emitter)),
             },
-            ClientRequest::SubmitBatchRequest(_) => match which {
+            ClientRequest::SubmitBatchRequest(_) => match choice {
                 0..=2 => batch_completed(),
                 3 | 4 => batch_refused(SubmissionRefusal::Suspended),
                 5 => batch_refused(*u.choose(SubmissionRefusal::ALL)?),
                 6 => batch_failed(*u.choose(ProcessingFailure::ALL)?),
                 _ => batch_unknown(*u.choose(OutcomeUncertainty::ALL)?),
             },
-            ClientRequest::ReadEmitterBatchRequest(_) => match which {
+            ClientRequest::ReadEmitterBatchRequest(_) => match choice {
                 0 => consumer_ended(),
                 _ => delivery(u.int_in_range(1..=3)?, u.int_in_range(1..=9)?),
             },
             ClientRequest::SettleEmitterBatchRequest(_) => {
                 settled(*u.choose(EmitterSettlement::ALL)?)
             }
-            ClientRequest::CloseIngestorRequest(_) => match which {
+            ClientRequest::CloseIngestorRequest(_) => match choice {
                 0 => producer_not_open(),
                 _ => producer_closed(),
             },
             ClientRequest::CloseEmitterRequest(_) => {
                 consumer_closed(*u.choose(EmitterCloseDisposition::ALL)?)
             }
-            ClientRequest::AttachTransactionRequest(_) => match which {
+            ClientRequest::AttachTransactionRequest(_) => match choice {
                 0 => transaction_attach_failed(),
                 1 => transaction_attach_redirect(Some("http://b:2")),
                 2 => transaction_finished(transaction_in(
@@ -474,8 +476,8 @@ impl Harness {
 
     fn server(&mut self, u: &mut Unstructured<'_>, conn: ConnId) -> Result<()> {
         let flights: Vec<u64> = self.connections[&conn].flights.keys().copied().collect();
-        let answering = !flights.is_empty() && u.ratio(3, 4)?;
-        let mut frames = if answering {
+        let is_reply = !flights.is_empty() && u.ratio(3, 4)?;
+        let mut frames = if is_reply {
             let id = *u.choose(&flights)?;
             let request = self.connections[&conn].flights[&id].clone();
             let body = match u.int_in_range(0..=20)? {
@@ -511,7 +513,7 @@ impl Harness {
             generators::damage(u, &mut frames[at])?;
         }
         // The engine may contact any origin named in a frame or in a reassembled reply.
-        let mut joined = Vec::new();
+        let mut joined_bytes = Vec::new();
         for frame in frames {
             if let Ok(message) = nervix_wire::decode_server(&Frame::copy_from(&frame)) {
                 self.record_origins(&format!("{message:?}"));
@@ -520,8 +522,10 @@ impl Harness {
                     ..
                 }) = message.body
                 {
-                    joined.extend_from_slice(&part.chunk);
-                    if let Ok(fully_sent) = nervix_wire::decode_server(&Frame::copy_from(&joined)) {
+                    joined_bytes.extend_from_slice(&part.chunk);
+                    if let Ok(fully_sent) =
+                        nervix_wire::decode_server(&Frame::copy_from(&joined_bytes))
+                    {
                         self.record_origins(&format!("{fully_sent:?}"));
                     }
                 }
@@ -537,7 +541,7 @@ impl Harness {
     fn record_origins(&mut self, words: &str) {
         for quoted in words.split('"') {
             if let Ok(origin) = Origin::parse(quoted) {
-                self.named.insert(origin.to_string());
+                self.known_origins.insert(origin.to_string());
             }
         }
     }
@@ -571,7 +575,7 @@ impl Harness {
         let open: Vec<ConnId> = self
             .connections
             .iter()
-            .filter(|(_, connection)| !connection.over)
+            .filter(|(_, connection)| !connection.is_ended)
             .map(|(conn, _)| *conn)
             .collect();
         if open.is_empty() {
@@ -595,7 +599,7 @@ impl Harness {
                     _ => Cause::Violation(reason),
                 };
                 if let Some(connection) = self.connections.get_mut(&conn) {
-                    connection.over = true;
+                    connection.is_ended = true;
                 }
                 self.engine
                     .input(self.time(), Input::Closed { conn, cause });
@@ -630,7 +634,7 @@ fn harness(u: &mut Unstructured<'_>) -> Result<()> {
         .collect();
     let second = 1_000_000_000;
     let mut harness = Harness {
-        named: seeds.iter().map(Origin::to_string).collect(),
+        known_origins: seeds.iter().map(Origin::to_string).collect(),
         engine: Engine::new(Config {
             seeds,
             domain: u.ratio(9, 10)?.then(|| "d".to_owned()),
@@ -651,7 +655,7 @@ fn harness(u: &mut Unstructured<'_>) -> Result<()> {
         connections: BTreeMap::new(),
         commands: HashMap::new(),
         steps: BTreeSet::new(),
-        shut: false,
+        is_shut_down: false,
     };
     if u.ratio(19, 20)? {
         harness.call(Call::Connect);
@@ -670,7 +674,7 @@ fn harness(u: &mut Unstructured<'_>) -> Result<()> {
         }
     }
     while !u.is_empty() {
-        let acted = match u.int_in_range(0..=9)? {
+        let step_result = match u.int_in_range(0..=9)? {
             0..=3 => harness.host(u),
             4..=8 => harness.network(u),
             _ => {
@@ -688,11 +692,11 @@ fn harness(u: &mut Unstructured<'_>) -> Result<()> {
             }
         };
         harness.take();
-        if acted.is_err() {
+        if step_result.is_err() {
             break;
         }
     }
-    harness.shut = true;
+    harness.is_shut_down = true;
     harness.engine.shut_down();
     harness.take();
     let left: Vec<_> = harness

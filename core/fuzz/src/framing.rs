@@ -13,8 +13,8 @@ use framing::{Assembler, Message};
 fn assemble(pieces: impl Iterator<Item = Bytes>) -> (Vec<Frame>, Option<String>, bool) {
     let (mut assembler, mut frames) = (Assembler::default(), Vec::new());
     for piece in pieces {
-        if let Err(refused) = assembler.push(piece, |frame| frames.push(frame)) {
-            return (frames, Some(refused), false);
+        if let Err(error) = assembler.push(piece, |frame| frames.push(frame)) {
+            return (frames, Some(error), false);
         }
     }
     (frames, None, assembler.is_partial())
@@ -27,12 +27,12 @@ fn stream(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
         let length = u.int_in_range(0..=9000)?;
         let mut message = Message::new(vec![u.arbitrary()?; length]).unwrap();
         while message.has_remaining() {
-            let taken = message
+            let chunk_length = message
                 .chunk()
                 .len()
                 .min(1 + usize::from(u.arbitrary::<u8>()?));
-            bytes.extend_from_slice(&message.chunk()[..taken]);
-            message.advance(taken);
+            bytes.extend_from_slice(&message.chunk()[..chunk_length]);
+            message.advance(chunk_length);
         }
     }
     let rest = u.int_in_range(0..=20)?;

@@ -38,12 +38,12 @@ pub fn damage(u: &mut Unstructured<'_>, bytes: &mut Vec<u8>) -> Result<()> {
 
 fn field_type(u: &mut Unstructured<'_>) -> Result<FieldType> {
     let scalar = *u.choose(ScalarType::ALL)?;
-    let mut found = FieldType {
+    let mut current_type = FieldType {
         shape: FieldTypeShape::ScalarFieldType(ScalarFieldType { scalar }),
     };
     for _ in 0..u.int_in_range(0..=4)?.max(2) - 2 {
-        let element = found;
-        found = FieldType {
+        let element = current_type;
+        current_type = FieldType {
             shape: if u.ratio(1, 2)? {
                 FieldTypeShape::ListFieldType(Box::new(ListFieldType { element }))
             } else {
@@ -52,7 +52,7 @@ fn field_type(u: &mut Unstructured<'_>) -> Result<FieldType> {
             },
         };
     }
-    Ok(found)
+    Ok(current_type)
 }
 
 pub fn fields(u: &mut Unstructured<'_>, sensitive: bool) -> Result<Vec<RowField>> {
@@ -194,8 +194,8 @@ pub fn batch(u: &mut Unstructured<'_>, schema: &Arc<RowSchema>) -> Result<Batch>
             builder.states(column, &states?).unwrap();
         }
         let mut cells = rows;
-        for (level, found) in levels(&field.field_type).enumerate() {
-            let kind = match &found.shape {
+        for (level, level_type) in levels(&field.field_type).enumerate() {
+            let kind = match &level_type.shape {
                 FieldTypeShape::ListFieldType(_) => {
                     let ends = ends(u, cells)?;
                     cells = usize::try_from(*ends.last().unwrap()).unwrap();

@@ -3,12 +3,12 @@
 pub fn run(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
         nervix_loopback::fuzz::check_parser(text);
-        glance(text);
+        classify(text);
     }
 }
 
 /// Runs the client's statement classifier.
-fn glance(text: &str) {
+fn classify(text: &str) {
     let mut engine = nervix_engine::Engine::new(nervix_engine::Config {
         seeds: Vec::new(),
         domain: None,

@@ -36,7 +36,7 @@ use std::fmt::Debug;
 
 /// Asserts equality, treating NaNs as equal.
 #[track_caller]
-fn same<T: PartialEq + Debug>(left: &T, right: &T) {
+fn assert_same<T: PartialEq + Debug>(left: &T, right: &T) {
     if left != right {
         assert_eq!(format!("{left:?}"), format!("{right:?}"));
     }

@@ -67,22 +67,22 @@ thread_local! {
 }
 
 fn publish(stream: &[u8]) -> bool {
-    let theirs = RELAY.with_borrow_mut(|relay| relay.publish(stream));
-    let ours = Batch::read(SCHEMA.with(Arc::clone), Bytes::copy_from_slice(stream));
-    if let (Ok(rows), Ok(ours)) = (&theirs, &ours) {
-        assert_eq!(*rows, ours.rows() as u64);
+    let node_result = RELAY.with_borrow_mut(|relay| relay.publish(stream));
+    let our_batch = Batch::read(SCHEMA.with(Arc::clone), Bytes::copy_from_slice(stream));
+    if let (Ok(rows), Ok(our_batch)) = (&node_result, &our_batch) {
+        assert_eq!(*rows, our_batch.rows() as u64);
     }
-    theirs.is_ok()
+    node_result.is_ok()
 }
 
 fn generate(u: &mut Unstructured<'_>) -> Result<()> {
-    let built = generators::batch(u, &SCHEMA.with(Arc::clone))?;
-    let stream = built.stream().unwrap();
+    let original = generators::batch(u, &SCHEMA.with(Arc::clone))?;
+    let stream = original.stream().unwrap();
     // An empty batch may be accepted or rejected.
     assert!(
-        publish(stream) || built.rows() == 0,
+        publish(stream) || original.rows() == 0,
         "{} rows",
-        built.rows()
+        original.rows()
     );
     let mut damaged = stream.to_vec();
     generators::damage(u, &mut damaged)?;

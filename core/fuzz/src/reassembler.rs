@@ -5,9 +5,9 @@ use bytes::Bytes;
 use nervix_wire::types::*;
 use nervix_wire::{decode_server, encode_server, Frame, Reassembler, TRANSFER_LIMIT};
 
-use crate::{generators, same};
+use crate::{assert_same, generators};
 
-fn whole(u: &mut Unstructured<'_>, id: u64) -> Result<Bytes> {
+fn generate_reply(u: &mut Unstructured<'_>, id: u64) -> Result<Bytes> {
     let mut message: ServerMessage = generators::sample(u)?;
     if let ServerBody::Reply(reply) = &mut message.body {
         if u.ratio(9, 10)? {
@@ -36,20 +36,20 @@ fn expected_reply(id: u64, bytes: &[u8]) -> Option<ServerMessage> {
 
 fn transfer(u: &mut Unstructured<'_>) -> Result<()> {
     let id = u.int_in_range(1..=3)?;
-    let whole = whole(u, id)?;
+    let full_frame = generate_reply(u, id)?;
     let mut reassembler = Reassembler::new(id, nervix_wire::Dialect::default());
-    let mut joined = Vec::new();
+    let mut joined_bytes = Vec::new();
     let mut first = None;
     for _ in 0..64 {
-        let taken = joined.len();
-        let Some(rest) = whole.len().checked_sub(taken) else {
+        let joined_length = joined_bytes.len();
+        let Some(rest) = full_frame.len().checked_sub(joined_length) else {
             return Ok(());
         };
         let length = u.int_in_range(0..=rest)?;
         let mut part = TransferPart {
-            total_bytes: whole.len() as u64,
-            offset: taken as u64,
-            chunk: whole.slice(taken..taken + length),
+            total_bytes: full_frame.len() as u64,
+            offset: joined_length as u64,
+            chunk: full_frame.slice(joined_length..joined_length + length),
         };
         let mut to = id;
         match u.int_in_range(0..=30)? {
@@ -60,28 +60,31 @@ fn transfer(u: &mut Unstructured<'_>) -> Result<()> {
             _ => {}
         }
         let total = *first.get_or_insert(part.total_bytes);
-        let end = (taken as u64).saturating_add(part.chunk.len() as u64);
+        let end = (joined_length as u64).saturating_add(part.chunk.len() as u64);
         let valid = to == id
             && part.total_bytes == total
             && (1..=TRANSFER_LIMIT as u64).contains(&total)
-            && part.offset == taken as u64
+            && part.offset == joined_length as u64
             && !part.chunk.is_empty()
             && end <= total;
-        assert_eq!(reassembler.received(), taken);
-        let pushed = reassembler.push(to, &part);
+        assert_eq!(reassembler.received(), joined_length);
+        let push_result = reassembler.push(to, &part);
         if !valid {
-            assert!(pushed.is_err(), "{part:?} of {total} at {taken} was taken");
+            assert!(
+                push_result.is_err(),
+                "{part:?} of {total} at {joined_length} was taken"
+            );
             return Ok(());
         }
-        joined.extend_from_slice(&part.chunk);
+        joined_bytes.extend_from_slice(&part.chunk);
         if end < total {
-            assert!(matches!(pushed, Ok(None)));
+            assert!(matches!(push_result, Ok(None)));
             continue;
         }
-        match (pushed, expected_reply(id, &joined)) {
-            (Ok(Some(message)), Some(wanted)) => same(&message, &wanted),
+        match (push_result, expected_reply(id, &joined_bytes)) {
+            (Ok(Some(message)), Some(expected)) => assert_same(&message, &expected),
             (Err(_), None) => {}
-            (pushed, wanted) => panic!("{wanted:?} was joined as {pushed:?}"),
+            (push_result, expected) => panic!("{expected:?} was joined as {push_result:?}"),
         }
         return Ok(());
     }

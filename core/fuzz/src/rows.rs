@@ -19,21 +19,26 @@ fn check(frame: &[u8], schema: &Arc<RowSchema>) -> Option<CheckedRows> {
     let ServerBody::SubscriptionRows(rows) = decode_server(&frame).ok()?.body else {
         return None;
     };
-    let slow = rows.to_values();
+    let generic_rows = rows.to_values();
     let rows = rows.check(Arc::clone(schema)).ok()?;
-    let slow = slow.expect("valid rows must decode").batch;
+    let generic_rows = generic_rows.expect("valid rows must decode").batch;
     let values = |cells: Vec<Cell>| cells.into_iter().map(|cell| cell.value).collect::<Vec<_>>();
-    let (key, slow): (Vec<_>, Vec<_>) = (
-        slow.branch_key
+    let (key, generic_rows): (Vec<_>, Vec<_>) = (
+        generic_rows
+            .branch_key
             .into_iter()
             .map(|key| values(key.cells))
             .collect(),
-        slow.rows.into_iter().map(|row| values(row.cells)).collect(),
+        generic_rows
+            .rows
+            .into_iter()
+            .map(|row| values(row.cells))
+            .collect(),
     );
     // Compare as strings, because NaN != NaN.
     assert_eq!(
         format!("{:?}", cells(&rows, Part::Rows)),
-        format!("{slow:?}")
+        format!("{generic_rows:?}")
     );
     assert_eq!(
         format!("{:?}", cells(&rows, Part::BranchKey)),

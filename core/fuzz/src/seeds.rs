@@ -161,8 +161,8 @@ fn rows() -> Vec<Vec<u8>> {
 
 fn stream(schema: &Arc<RowSchema>, number: u64, values: &[u8]) -> Vec<u8> {
     let mut u = Unstructured::new(&values[number as usize % 64..]);
-    let built = generators::batch(&mut u, schema).unwrap();
-    built.stream().unwrap().to_vec()
+    let original = generators::batch(&mut u, schema).unwrap();
+    original.stream().unwrap().to_vec()
 }
 
 fn batch() -> Vec<Vec<u8>> {

@@ -3,7 +3,7 @@
 use nervix_wire::types::ServerBody;
 use nervix_wire::{decode_server, encode_server, Frame};
 
-use crate::same;
+use crate::assert_same;
 
 pub fn run(data: &[u8]) {
     let Ok(message) = decode_server(&Frame::copy_from(data)) else {
@@ -16,6 +16,6 @@ pub fn run(data: &[u8]) {
     }
     // Re-encoding duplicates shared tables, which may exceed the size limit.
     if let Ok(bytes) = encode_server(&message) {
-        same(&decode_server(&Frame::copy_from(&bytes)).unwrap(), &message);
+        assert_same(&decode_server(&Frame::copy_from(&bytes)).unwrap(), &message);
     }
 }

@@ -6,8 +6,8 @@ use nervix_fuzz::seeds::{self, bytes};
 const MUTATIONS: u64 = 20;
 
 fn mutate(seed: &[u8], number: u64) -> Vec<u8> {
-    let (mut input, drawn) = (seed.to_vec(), bytes(number, 24));
-    let (draws, _) = drawn.as_chunks();
+    let (mut input, random_bytes) = (seed.to_vec(), bytes(number, 24));
+    let (draws, _) = random_bytes.as_chunks();
     for draw in draws.iter().copied().map(u64::from_le_bytes) {
         if let Some(index) = draw.checked_rem(input.len() as u64) {
             input[index as usize] ^= (draw >> 56) as u8 | 1;

@@ -121,7 +121,7 @@ async fn session(
             if template.size != batch.len() {
                 template = ReplyTemplate::new(batch.len(), rows)?;
             }
-            send(&mut out, &template.around(batch.clone(), *read)).await?;
+            send(&mut out, &template.frame_parts(batch.clone(), *read)).await?;
             batches.pop_front();
             reads.pop_front();
         }
@@ -276,7 +276,7 @@ impl ReplyTemplate {
     }
 
     /// Returns the parts of the reply frame for this batch.
-    fn around(&self, batch: Bytes, request_id: u64) -> [Bytes; 3] {
+    fn frame_parts(&self, batch: Bytes, request_id: u64) -> [Bytes; 3] {
         let mut bytes = self.bytes.clone();
         for offset in &self.id_offsets {
             bytes[*offset..*offset + 8].copy_from_slice(&request_id.to_le_bytes());

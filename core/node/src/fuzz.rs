@@ -153,14 +153,19 @@ impl Node {
     }
 
     /// Injects the fault that `how` selects.
-    pub fn inject_fault(&self, how: u8) {
+    pub fn inject_fault(&self, fault_kind: u8) {
         let finish = |last, finish| self.cluster.finish(&Scope::default(), last, &finish);
-        match how % 10 {
+        match fault_kind % 10 {
             0 | 1 => {
-                finish(None, Finish::Close { abort: how >= 128 });
+                finish(
+                    None,
+                    Finish::Close {
+                        abort: fault_kind >= 128,
+                    },
+                );
             }
             2 => {
-                finish(None, Finish::Reset(u32::from(how / 10)));
+                finish(None, Finish::Reset(u32::from(fault_kind / 10)));
             }
             3 => {
                 finish(None, Finish::GoAway(0));
@@ -176,7 +181,7 @@ impl Node {
                 self.cluster.expire_all();
             }
             6 => self.cluster.set_leader(None),
-            _ => self.cluster.set_leader(Some(usize::from(how) % 3)),
+            _ => self.cluster.set_leader(Some(usize::from(fault_kind) % 3)),
         }
     }
 }

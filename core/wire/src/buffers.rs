@@ -20,14 +20,12 @@ pub fn with_capacity(size: usize) -> Vec<u8> {
     }
     // Rounded up, because the next batch may be a little larger.
     let size = size.checked_next_power_of_two().unwrap_or(size);
-    let pooled = POOL.try_lock().ok().and_then(|mut pooled| {
+    let reused_buffer = POOL.try_lock().ok().and_then(|mut pool| {
         // The newest is most likely in the processor's cache.
-        let newest = pooled
-            .iter()
-            .rposition(|buffer| buffer.capacity() == size)?;
-        Some(pooled.remove(newest))
+        let newest = pool.iter().rposition(|buffer| buffer.capacity() == size)?;
+        Some(pool.remove(newest))
     });
-    pooled.unwrap_or_else(|| Vec::with_capacity(size))
+    reused_buffer.unwrap_or_else(|| Vec::with_capacity(size))
 }
 
 /// Converts a buffer into `Bytes` that return it to the pool when the last clone is dropped.
@@ -50,12 +48,12 @@ impl Drop for PooledBuffer {
     fn drop(&mut self) {
         let mut buffer = std::mem::take(&mut self.0);
         buffer.clear();
-        let Ok(mut pooled) = POOL.try_lock() else {
+        let Ok(mut pool) = POOL.try_lock() else {
             return;
         };
-        pooled.push(buffer);
-        while pooled.iter().map(Vec::capacity).sum::<usize>() > POOL_CAPACITY_BYTES {
-            pooled.remove(0);
+        pool.push(buffer);
+        while pool.iter().map(Vec::capacity).sum::<usize>() > POOL_CAPACITY_BYTES {
+            pool.remove(0);
         }
     }
 }
@@ -80,8 +78,8 @@ mod tests {
         assert!((0..100).any(|byte| use_buffer(300_000, byte) == use_buffer(290_000, byte + 1)));
         let all = [(); 40].map(|()| with_capacity(1 << 20));
         drop(all.map(share));
-        let pooled = POOL.lock().map_or(0, |pooled| pooled.len());
-        assert!((1..=16).contains(&pooled), "{pooled} buffers of a megabyte");
+        let count = POOL.lock().map_or(0, |pool| pool.len());
+        assert!((1..=16).contains(&count), "{count} buffers of a megabyte");
     }
 
     #[test]

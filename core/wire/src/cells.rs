@@ -226,9 +226,9 @@ fn verify_value(kind: u8, v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
         Some(
             Kind::U64Cell | Kind::I64Cell | Kind::F64Cell | Kind::DatetimeCell | Kind::DurationCell,
         ) => scalar::<u64>(v, at),
-        Some(Kind::StringCell) => only::<ForwardsUOffset<&str>>(v, at),
-        Some(Kind::BytesCell) => only::<ForwardsUOffset<Vector<'_, u8>>>(v, at),
-        Some(Kind::ListCell) => only::<Tables<Cell>>(v, at),
+        Some(Kind::StringCell) => verify_single_field::<ForwardsUOffset<&str>>(v, at),
+        Some(Kind::BytesCell) => verify_single_field::<ForwardsUOffset<Vector<'_, u8>>>(v, at),
+        Some(Kind::ListCell) => verify_single_field::<Tables<Cell>>(v, at),
         // `read_cell` rejects it later (F-4).
         None => Ok(()),
     }
@@ -238,6 +238,6 @@ fn scalar<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
     <ForwardsUOffset<SingleField<T, false>>>::run_verifier(v, at)
 }
 
-fn only<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
+fn verify_single_field<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
     <ForwardsUOffset<SingleField<T>>>::run_verifier(v, at)
 }

@@ -159,11 +159,11 @@ pub fn encode_request(
     };
     // The batch comes last in the frame, so a short placeholder whose length is equal modulo 8
     // produces the same head.
-    let short = batch.slice(..8 + batch.len() % 8);
-    let batch = std::mem::replace(batch, short.clone());
+    let stub_batch = batch.slice(..8 + batch.len() % 8);
+    let batch = std::mem::replace(batch, stub_batch.clone());
     let padding = batch.len().next_multiple_of(4) - batch.len();
     let mut head = encode_client_in(&message, dialect)?;
-    head.truncate(head.len().saturating_sub(short.len() + padding));
+    head.truncate(head.len().saturating_sub(stub_batch.len() + padding));
     let limit = dialect.limits.frame;
     let too_large = || EncodeError::TooLarge { limit };
     let length = u32::try_from(batch.len()).map_err(|_| too_large())?;

@@ -147,7 +147,7 @@ mod tests {
 
     fn announced(values: [&[&str]; 5]) -> Result<Option<Limits>, String> {
         Limits::announced(|key| {
-            let at = Limits::KEYS.iter().position(|known| *known == key);
+            let at = Limits::KEYS.iter().position(|name| *name == key);
             let values = at
                 .and_then(|at| values.get(at))
                 .copied()
@@ -185,11 +185,11 @@ mod tests {
             (4, &["67108865"]),
         ];
         for (index, values) in defects {
-            let mut changed = defaults;
-            if let Some(entry) = changed.get_mut(index) {
+            let mut changed_values = defaults;
+            if let Some(entry) = changed_values.get_mut(index) {
                 *entry = values;
             }
-            assert!(announced(changed).is_err(), "{index} {values:?}");
+            assert!(announced(changed_values).is_err(), "{index} {values:?}");
         }
     }
 }

@@ -29,7 +29,7 @@ impl Pieces<'_> {
         for piece in self.0 {
             match at.checked_sub(piece.len()) {
                 None => return piece.get(at).copied(),
-                Some(beyond) => at = beyond,
+                Some(remainder) => at = remainder,
             }
         }
         None
@@ -50,8 +50,8 @@ impl Pieces<'_> {
 
     /// Returns the position of a table's field, if it is present.
     fn field(&self, table: usize, field: u16) -> Option<usize> {
-        let back = isize::try_from(i32::from_le_bytes(self.bytes(table)?)).ok()?;
-        let vtable = table.checked_add_signed(back.checked_neg()?)?;
+        let vtable_offset = isize::try_from(i32::from_le_bytes(self.bytes(table)?)).ok()?;
+        let vtable = table.checked_add_signed(vtable_offset.checked_neg()?)?;
         let size = u16::from_le_bytes(self.bytes(vtable)?);
         if field >= size {
             return None;

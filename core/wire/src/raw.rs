@@ -8,8 +8,8 @@ pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> 
 
 /// Returns the position of a table's field, if it is present.
 pub(crate) fn field(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
-    let back = i64::from(i32::from_le_bytes(array(bytes, table)?));
-    let vtable = usize::try_from(i64::try_from(table).ok()?.checked_sub(back)?).ok()?;
+    let vtable_offset = i64::from(i32::from_le_bytes(array(bytes, table)?));
+    let vtable = usize::try_from(i64::try_from(table).ok()?.checked_sub(vtable_offset)?).ok()?;
     let len = u16::from_le_bytes(array(bytes, vtable)?);
     if slot.checked_add(2)? > len {
         return None;

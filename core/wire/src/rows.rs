@@ -184,8 +184,8 @@ fn conforms(bytes: &[u8], schema: &RowSchema, scanned: &ScannedRows) -> bool {
                 let kinds = cells.kinds.get(part.clone()).unwrap_or_default();
                 let values = cells.values.get(part).unwrap_or_default();
                 // Most columns have a single scalar kind and need no per-cell check.
-                let plain = column.kind != Kind::ListCell && !column.field.sensitive;
-                plain
+                let is_plain = column.kind != Kind::ListCell && !column.field.sensitive;
+                is_plain
                     && kinds
                         .iter()
                         .fold(true, |all, kind| all & (*kind == column.kind))

@@ -183,13 +183,13 @@ pub(crate) fn transaction_impact_report(
         "TransactionImpactReport.operations",
         "are not numbered from 1",
     )?;
-    let mut covered = Some(0u64);
+    let mut covered_count = Some(0u64);
     for step in steps {
-        let next = covered.and_then(|last| last.checked_add(1));
-        covered = (next == Some(step.operations.first)).then_some(step.operations.last);
+        let next = covered_count.and_then(|last| last.checked_add(1));
+        covered_count = (next == Some(step.operations.first)).then_some(step.operations.last);
     }
     require(
-        covered == u64::try_from(operations.len()).ok(),
+        covered_count == u64::try_from(operations.len()).ok(),
         "TransactionImpactReport.execution_steps",
         "do not partition the operations",
     )

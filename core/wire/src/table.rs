@@ -273,8 +273,8 @@ impl Field for Bytes {
 impl<const N: usize> Field for [u8; N] {
     fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
         let bytes = cursor.bytes()?;
-        let wrong = |_| refused(cursor.name, &format!("has {} bytes, not {N}", bytes.len()));
-        bytes.try_into().map_err(wrong)
+        let length_error = |_| refused(cursor.name, &format!("has {} bytes, not {N}", bytes.len()));
+        bytes.try_into().map_err(length_error)
     }
 
     fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
@@ -614,8 +614,8 @@ macro_rules! choice {
             }
 
             fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
-                let listed = encoder.protocol().pick(Self::LISTED);
-                let number = listed.iter().position(|value| value == self);
+                let variants = encoder.protocol().pick(Self::LISTED);
+                let number = variants.iter().position(|value| value == self);
                 let number = number.and_then(|number| u8::try_from(number).ok());
                 number
                     .map(|number| Value::One([number]))

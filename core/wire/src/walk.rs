@@ -156,10 +156,10 @@ impl Walk<'_> {
     /// Returns the position of a table's vtable.
     #[inline(always)]
     fn vtable(&self, table: usize) -> Option<usize> {
-        let back = i32::from_le_bytes(self.array(table)?);
+        let vtable_offset = i32::from_le_bytes(self.array(table)?);
         table
             .is_multiple_of(4)
-            .then_some(table.wrapping_add_signed(-(back as isize)))
+            .then_some(table.wrapping_add_signed(-(vtable_offset as isize)))
     }
 
     #[cold]

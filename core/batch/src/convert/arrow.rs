@@ -32,7 +32,7 @@ const MALFORMED: &str = "the Arrow array is malformed or contains invalid UTF-8"
 pub struct Conversion<'a> {
     schema: &'a Arc<RowSchema>,
     options: &'a Options,
-    given: Fields,
+    source_fields: Fields,
     /// The column of each field.
     positions: Vec<Option<usize>>,
     defaults: Vec<Value<'a>>,
@@ -45,14 +45,17 @@ impl<'a> Conversion<'a> {
     /// The first column that is missing, unknown, redacted, or of another type without `cast`.
     pub fn new(
         schema: &'a Arc<RowSchema>,
-        given: &Fields,
+        source_fields: &Fields,
         options: &'a Options,
     ) -> Result<Self, DataError> {
         let matcher = Matcher::new(&schema.fields, options);
-        let names: Vec<&str> = given.iter().map(|field| field.name().as_str()).collect();
+        let names: Vec<&str> = source_fields
+            .iter()
+            .map(|field| field.name().as_str())
+            .collect();
         let positions = matcher.columns(&names)?;
         for (field, position) in schema.fields.iter().zip(&positions) {
-            let Some(column) = position.and_then(|position| given.get(position)) else {
+            let Some(column) = position.and_then(|position| source_fields.get(position)) else {
                 continue;
             };
             if let Some(reason) = refusal(column) {
@@ -69,7 +72,7 @@ impl<'a> Conversion<'a> {
         Ok(Self {
             schema,
             options,
-            given: given.clone(),
+            source_fields: source_fields.clone(),
             positions,
             defaults: matcher.defaults()?,
         })
@@ -134,7 +137,7 @@ impl<'a> Conversion<'a> {
                 columns.push(column);
                 continue;
             }
-            let column = position.and_then(|position| self.given.get(position));
+            let column = position.and_then(|position| self.source_fields.get(position));
             let spell_uuids = column.and_then(|column| column.extension_type_name())
                 == Some("arrow.uuid")
                 && data_type(&field.field_type)? == DataType::Utf8;
@@ -235,7 +238,7 @@ fn whole_column(
     let expected = data_type(&field.field_type).ok()?;
     let first = child(chunks.first()?, position)?;
     let scale = match (first.data_type(), &expected) {
-        (given, _) if same_type(given, &expected) => None,
+        (actual, _) if same_type(actual, &expected) => None,
         (DataType::Timestamp(unit, zone), DataType::Timestamp(..))
             if zone.is_some() || options.timezone.is_none() =>
         {
@@ -269,9 +272,9 @@ fn whole_column(
 }
 
 /// Whether two types differ only in layout or encoding.
-fn same_values(given: &DataType, expected: &DataType) -> bool {
+fn same_values(actual: &DataType, expected: &DataType) -> bool {
     use DataType as T;
-    match (given, expected) {
+    match (actual, expected) {
         (T::Dictionary(_, values), _) => same_values(values, expected),
         (T::RunEndEncoded(_, values), _) => same_values(values.data_type(), expected),
         (
@@ -285,7 +288,7 @@ fn same_values(given: &DataType, expected: &DataType) -> bool {
         (T::Timestamp(TimeUnit::Nanosecond, Some(zone)), T::Timestamp(..)) => {
             UTC_NAMES.contains(&&**zone)
         }
-        _ => given == expected,
+        _ => actual == expected,
     }
 }
 

@@ -49,9 +49,9 @@ impl<'a> Splitter<'a> {
                 return Ok(None);
             }
             let output = self.output.get_mut(written..).unwrap_or_default();
-            let (result, read, wrote) = self.reader.read_field(input, output);
+            let (result, read, bytes_written) = self.reader.read_field(input, output);
             position += read;
-            written += wrote;
+            written += bytes_written;
             match result {
                 ReadFieldResult::InputEmpty => {}
                 ReadFieldResult::OutputFull => self.output.resize(self.output.len() * 2, 0),

@@ -64,12 +64,12 @@ pub(super) fn collision(field: &str) -> DataError {
     )
 }
 
-/// What a key of a row matches.
+/// The result of matching a row key against the fields of the schema.
 #[derive(Clone, Copy)]
 pub(super) enum KeyMatch {
     Field(usize),
     Ignored,
-    /// No field, but it resembles a renamed key. It is ignored only in rows that have that key.
+    /// Matches no field but resembles a renamed key. Ignored only if the row also has that key.
     NearRename,
 }
 

@@ -29,9 +29,9 @@ impl Decimal {
     fn parse(text: &str) -> Option<Self> {
         let number = unsigned(text);
         let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let exponent = i64::from(exponent.parse::<i32>().ok()?);
-        let all = Some([whole, fraction].concat()).filter(|all| is_digits(all))?;
+        let all = Some([integer_part, fraction].concat()).filter(|all| is_digits(all))?;
         let trimmed = all.trim_end_matches('0');
         if trimmed.is_empty() {
             return Some(Self::default());
@@ -39,7 +39,7 @@ impl Decimal {
         Some(Self {
             negative: text.starts_with('-'),
             digits: trimmed.trim_start_matches('0').to_owned(),
-            exponent: exponent + whole.len() as i64 - trimmed.len() as i64,
+            exponent: exponent + integer_part.len() as i64 - trimmed.len() as i64,
         })
     }
 }

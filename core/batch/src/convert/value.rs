@@ -115,7 +115,7 @@ impl Value<'_> {
 
     /// Appends the text spelling, in quotes unless it is valid JSON as it is.
     fn write_json(&self, out: &mut String) -> Converted {
-        let bare = match self {
+        let is_unquoted = match self {
             Self::String(text) | Self::Text(text) => return write_json_string(text, out),
             Self::F32(value) => value.is_finite(),
             Self::F64(value) | Self::HostFloat(value) => value.is_finite(),
@@ -123,7 +123,7 @@ impl Value<'_> {
             Self::Json(_) | Self::List(_) | Self::Object(_) => true,
             _ => false,
         };
-        let quote = if bare { "" } else { "\"" };
+        let quote = if is_unquoted { "" } else { "\"" };
         out.push_str(quote);
         self.write_text(out)?;
         out.push_str(quote);

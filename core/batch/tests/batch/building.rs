@@ -84,28 +84,28 @@ fn nothing_is_converted() {
 // rule: B-13, R-4
 #[test]
 fn only_nullable_fields_have_null_rows() {
-    let mut both = builder(
+    let mut mixed_builder = builder(
         vec![
             field("required", scalar(ScalarType::U8)),
             nullable(field("optional", scalar(ScalarType::U8))),
         ],
         3,
     );
-    let message = expect_argument_error(both.states(0, &[1, 1, 2]));
+    let message = expect_argument_error(mixed_builder.states(0, &[1, 1, 2]));
     assert!(
         message.contains("required") && message.contains("row 2"),
         "{message}"
     );
-    both.states(0, &[1, 1, 1]).unwrap();
+    mixed_builder.states(0, &[1, 1, 1]).unwrap();
     for state in [0, 3, 4, 255] {
-        expect_argument_error(both.states(1, &[1, state, 1]));
+        expect_argument_error(mixed_builder.states(1, &[1, state, 1]));
     }
-    both.states(1, &[2, 1, 2]).unwrap();
-    both.fixed(0, 0, &[1, 2, 3]).unwrap();
+    mixed_builder.states(1, &[2, 1, 2]).unwrap();
+    mixed_builder.fixed(0, 0, &[1, 2, 3]).unwrap();
     // A failed `finish` keeps the buffers that were set.
-    assert!(expect_argument_error(both.finish()).contains("optional"));
-    both.fixed(1, 0, &[4, 5, 6]).unwrap();
-    let batch = both.finish().unwrap();
+    assert!(expect_argument_error(mixed_builder.finish()).contains("optional"));
+    mixed_builder.fixed(1, 0, &[4, 5, 6]).unwrap();
+    let batch = mixed_builder.finish().unwrap();
     assert_eq!(
         batch.states(1).unwrap().collect::<Vec<_>>(),
         [false, true, false]
@@ -204,9 +204,9 @@ fn row_count_is_limited() {
         fixed(scalar(ScalarType::U64), u32::MAX >> 1),
     )]);
     expect_argument_error(Builder::new(Arc::clone(&schema), usize::MAX));
-    let mut most = Builder::new(schema, u32::MAX as usize).unwrap();
-    expect_argument_error(most.fixed(0, 1, &[0; 8]));
-    expect_argument_error(most.finish());
+    let mut largest_builder = Builder::new(schema, u32::MAX as usize).unwrap();
+    expect_argument_error(largest_builder.fixed(0, 1, &[0; 8]));
+    expect_argument_error(largest_builder.finish());
 }
 
 #[test]

@@ -35,8 +35,8 @@ proptest! {
         let (batch, options) = (any_batch(seed), Options::parse(r#"{"format":"jsonl"}"#).unwrap());
         let text = to_json(&batch, &options);
         let (read, _) = read_text(batch.schema(), text.as_bytes(), &options).unwrap();
-        let sent = Batch::read(Arc::clone(batch.schema()), read.stream().unwrap().clone()).unwrap();
-        prop_assert_eq!(to_json(&sent, &options), text);
+        let copy = Batch::read(Arc::clone(batch.schema()), read.stream().unwrap().clone()).unwrap();
+        prop_assert_eq!(to_json(&copy, &options), text);
     }
 
     #[test]

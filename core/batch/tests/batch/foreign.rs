@@ -21,7 +21,7 @@ use super::{
     snapshot,
 };
 
-fn written(schema: Schema, batches: &[Vec<ArrayRef>]) -> Bytes {
+fn write_stream(schema: Schema, batches: &[Vec<ArrayRef>]) -> Bytes {
     let schema = Arc::new(schema);
     let mut writer = StreamWriter::try_new(Vec::new(), &schema).unwrap();
     for columns in batches {
@@ -33,7 +33,7 @@ fn written(schema: Schema, batches: &[Vec<ArrayRef>]) -> Bytes {
 
 fn single(name: &str, array: ArrayRef, nullable: bool) -> Bytes {
     let field = Field::new(name, array.data_type().clone(), nullable);
-    written(Schema::new(vec![field]), &[vec![array]])
+    write_stream(Schema::new(vec![field]), &[vec![array]])
 }
 
 fn read(fields: Vec<RowField>, stream: Bytes) -> Result<Batch, nervix_batch::Refusal> {
@@ -110,17 +110,21 @@ fn pairs(nulls: Option<NullBuffer>, inner: Option<NullBuffer>) -> ArrayRef {
 // rule: P-3, EC-3, R-3
 #[test]
 fn column_type_must_match() {
-    for (wanted, (field_type, _)) in samples().into_iter().enumerate() {
-        for (found, (_, array)) in samples().into_iter().enumerate() {
+    for (expected_index, (field_type, _)) in samples().into_iter().enumerate() {
+        for (actual_index, (_, array)) in samples().into_iter().enumerate() {
             let fields = vec![field("a", field_type.clone())];
             let stream = single("a", Arc::clone(&array), false);
             assert_eq!(
                 read(fields.clone(), stream).is_ok(),
-                wanted == found,
-                "{wanted} {found}"
+                expected_index == actual_index,
+                "{expected_index} {actual_index}"
             );
-            let copied = Batch::copy_from(schema(fields), 1, &[array.to_data()]);
-            assert_eq!(copied.is_ok(), wanted == found, "{wanted} {found}");
+            let copy = Batch::copy_from(schema(fields), 1, &[array.to_data()]);
+            assert_eq!(
+                copy.is_ok(),
+                expected_index == actual_index,
+                "{expected_index} {actual_index}"
+            );
         }
     }
 }
@@ -169,39 +173,53 @@ fn alternative_layouts_are_rejected() {
 #[test]
 fn schema_must_match() {
     let array = || -> ArrayRef { Arc::new(Int32Array::from(vec![1])) };
-    let wanted = || vec![field("a", scalar(ScalarType::I32))];
-    assert!(read(wanted(), single("a", array(), false)).is_ok());
-    expect_stream_error(read(wanted(), single("b", array(), false)));
-    expect_stream_error(read(wanted(), single("a", array(), true)));
+    let expected_fields = || vec![field("a", scalar(ScalarType::I32))];
+    assert!(read(expected_fields(), single("a", array(), false)).is_ok());
+    expect_stream_error(read(expected_fields(), single("b", array(), false)));
+    expect_stream_error(read(expected_fields(), single("a", array(), true)));
     expect_stream_error(read(
-        vec![nullable(wanted().remove(0))],
+        vec![nullable(expected_fields().remove(0))],
         single("a", array(), false),
     ));
     let two = Schema::new(vec![
         Field::new("a", DataType::Int32, false),
         Field::new("b", DataType::Int32, false),
     ]);
-    expect_stream_error(read(wanted(), written(two, &[vec![array(), array()]])));
     expect_stream_error(read(
-        vec![wanted().remove(0), field("b", scalar(ScalarType::I32))],
+        expected_fields(),
+        write_stream(two, &[vec![array(), array()]]),
+    ));
+    expect_stream_error(read(
+        vec![
+            expected_fields().remove(0),
+            field("b", scalar(ScalarType::I32)),
+        ],
         single("a", array(), false),
     ));
-    let plain = Field::new("a", DataType::Int32, false);
-    let noted = plain.clone().with_metadata([("k", "v")]);
+    let plain_field = Field::new("a", DataType::Int32, false);
+    let annotated_field = plain_field.clone().with_metadata([("k", "v")]);
     expect_stream_error(read(
-        wanted(),
-        written(Schema::new(vec![noted]), &[vec![array()]]),
+        expected_fields(),
+        write_stream(Schema::new(vec![annotated_field]), &[vec![array()]]),
     ));
-    let noted = Schema::new(vec![plain]).with_metadata([("k".to_owned(), "v".to_owned())]);
-    expect_stream_error(read(wanted(), written(noted, &[vec![array()]])));
-    let wanted = || vec![field("a", list(scalar(ScalarType::I32)))];
-    assert!(read(wanted(), single("a", lists("item", false, None), false)).is_ok());
+    let annotated_schema =
+        Schema::new(vec![plain_field]).with_metadata([("k".to_owned(), "v".to_owned())]);
     expect_stream_error(read(
-        wanted(),
+        expected_fields(),
+        write_stream(annotated_schema, &[vec![array()]]),
+    ));
+    let expected_fields = || vec![field("a", list(scalar(ScalarType::I32)))];
+    assert!(read(
+        expected_fields(),
+        single("a", lists("item", false, None), false)
+    )
+    .is_ok());
+    expect_stream_error(read(
+        expected_fields(),
         single("a", lists("element", false, None), false),
     ));
     expect_stream_error(read(
-        wanted(),
+        expected_fields(),
         single("a", lists("item", true, None), false),
     ));
 }
@@ -211,41 +229,49 @@ fn schema_must_match() {
 fn stream_holds_one_batch() {
     let array = || -> ArrayRef { Arc::new(Int32Array::from(vec![1])) };
     let schema = || Schema::new(vec![Field::new("a", DataType::Int32, false)]);
-    let wanted = || vec![field("a", scalar(ScalarType::I32))];
-    expect_stream_error(read(wanted(), written(schema(), &[])));
+    let expected_fields = || vec![field("a", scalar(ScalarType::I32))];
+    expect_stream_error(read(expected_fields(), write_stream(schema(), &[])));
     expect_stream_error(read(
-        wanted(),
-        written(schema(), &[vec![array()], vec![array()]]),
+        expected_fields(),
+        write_stream(schema(), &[vec![array()], vec![array()]]),
     ));
-    let mut longer = written(schema(), &[vec![array()]]).to_vec();
-    longer.push(0);
-    expect_stream_error(read(wanted(), Bytes::from(longer)));
+    let mut padded_stream = write_stream(schema(), &[vec![array()]]).to_vec();
+    padded_stream.push(0);
+    expect_stream_error(read(expected_fields(), Bytes::from(padded_stream)));
 }
 
 // rule: P-3, R-4
 #[test]
 fn required_column_has_no_null() {
     let array: ArrayRef = Arc::new(Int32Array::from(vec![Some(1), Some(2), None, None]));
-    let wanted = schema(vec![field("a", scalar(ScalarType::I32))]);
-    let message =
-        expect_argument_error(Batch::copy_from(Arc::clone(&wanted), 4, &[array.to_data()]));
+    let expected_schema = schema(vec![field("a", scalar(ScalarType::I32))]);
+    let message = expect_argument_error(Batch::copy_from(
+        Arc::clone(&expected_schema),
+        4,
+        &[array.to_data()],
+    ));
     assert!(
         message.contains("\"a\"") && message.contains("row 2"),
         "{message}"
     );
     // A slice that excludes the null is accepted.
     let slice = array.slice(0, 2).to_data();
-    assert_eq!(Batch::copy_from(wanted, 2, &[slice]).unwrap().rows(), 2);
+    assert_eq!(
+        Batch::copy_from(expected_schema, 2, &[slice])
+            .unwrap()
+            .rows(),
+        2
+    );
 }
 
 #[test]
 fn copy_ignores_item_name_and_nullability() {
-    let wanted = schema(vec![nullable(field("a", list(scalar(ScalarType::I32))))]);
+    let expected_schema = schema(vec![nullable(field("a", list(scalar(ScalarType::I32))))]);
     let nulls = || Some(NullBuffer::from(vec![true, false, true]));
-    let plain = lists("item", false, nulls()).to_data();
+    let plain_lists = lists("item", false, nulls()).to_data();
     let other = lists("l", true, nulls()).to_data();
-    let one = Batch::copy_from(Arc::clone(&wanted), 3, &[plain]).unwrap();
-    let two = Batch::copy_from(wanted, 3, &[other]).unwrap();
+    let one = Batch::copy_from(Arc::clone(&expected_schema), 3, &[plain_lists]).unwrap();
+    let two = Batch::copy_from(expected_schema, 3, &[other]).unwrap();
     assert_eq!(snapshot(&one), snapshot(&two));
 }
 
@@ -273,14 +299,15 @@ fn sliced_columns_round_trip() {
         lists("item", false, Some(nulls())),
         pairs(Some(nulls()), None),
     ];
-    let whole: Vec<_> = columns.iter().map(|column| column.to_data()).collect();
-    let whole = snapshot(&Batch::copy_from(schema(fields.clone()), rows, &whole).unwrap());
+    let full_columns: Vec<_> = columns.iter().map(|column| column.to_data()).collect();
+    let full_columns =
+        snapshot(&Batch::copy_from(schema(fields.clone()), rows, &full_columns).unwrap());
     for (begin, count) in [(0, 40), (0, 0), (40, 0), (1, 38), (7, 9), (8, 16), (13, 1)] {
         let slices: Vec<_> = columns
             .iter()
             .map(|column| column.slice(begin, count).to_data())
             .collect();
-        let copied = Batch::copy_from(schema(fields.clone()), count, &slices).unwrap();
+        let copy = Batch::copy_from(schema(fields.clone()), count, &slices).unwrap();
         // Slices written by arrow-rs decode too.
         let arrow = Schema::new(
             fields
@@ -289,7 +316,7 @@ fn sliced_columns_round_trip() {
                 .map(|(field, column)| Field::new(&field.name, column.data_type().clone(), true))
                 .collect::<Vec<_>>(),
         );
-        let stream = written(
+        let stream = write_stream(
             arrow,
             &[columns
                 .iter()
@@ -297,9 +324,9 @@ fn sliced_columns_round_trip() {
                 .collect()],
         );
         let read = read(fields.clone(), stream).unwrap();
-        let (copied, read) = (snapshot(&copied), snapshot(&read));
-        assert_eq!(copied, read);
-        for (part, all) in copied.iter().zip(&whole) {
+        let (copy, read) = (snapshot(&copy), snapshot(&read));
+        assert_eq!(copy, read);
+        for (part, all) in copy.iter().zip(&full_columns) {
             assert_eq!(part.rows, all.rows[begin..begin + count]);
         }
     }
@@ -308,33 +335,39 @@ fn sliced_columns_round_trip() {
 // rule: R-4
 #[test]
 fn null_elements_require_null_parent() {
-    let wanted = || vec![nullable(field("a", fixed(scalar(ScalarType::I32), 2)))];
-    let hidden = pairs(
+    let expected_fields = || vec![nullable(field("a", fixed(scalar(ScalarType::I32), 2)))];
+    let masked_nulls = pairs(
         Some(NullBuffer::from(vec![true, false])),
         Some(NullBuffer::from(vec![true, true, false, false])),
     );
-    let stream = single("a", Arc::clone(&hidden), true);
-    let batch = read(wanted(), stream).unwrap();
+    let stream = single("a", Arc::clone(&masked_nulls), true);
+    let batch = read(expected_fields(), stream).unwrap();
     assert_eq!(batch.states(0).unwrap().collect::<Vec<_>>(), [true, false]);
-    Batch::copy_from(schema(wanted()), 2, &[hidden.to_data()]).unwrap();
+    Batch::copy_from(schema(expected_fields()), 2, &[masked_nulls.to_data()]).unwrap();
     let element = Arc::new(Field::new("item", DataType::Int32, true));
     let values = Arc::new(Int32Array::from(vec![Some(1), None, Some(3), Some(4)]));
     let open = FixedSizeListArray::try_new(element, 2, values, None).unwrap();
-    assert!(
-        expect_argument_error(Batch::copy_from(schema(wanted()), 2, &[open.to_data()]))
-            .contains("element")
-    );
+    assert!(expect_argument_error(Batch::copy_from(
+        schema(expected_fields()),
+        2,
+        &[open.to_data()]
+    ))
+    .contains("element"));
 }
 
 #[test]
 fn mismatched_columns_are_rejected() {
     let array = Int32Array::from(vec![1, 2]).to_data();
-    let wanted = schema(vec![field("a", scalar(ScalarType::I32))]);
+    let expected_schema = schema(vec![field("a", scalar(ScalarType::I32))]);
     expect_argument_error(Batch::copy_from(
-        Arc::clone(&wanted),
+        Arc::clone(&expected_schema),
         3,
         std::slice::from_ref(&array),
     ));
-    expect_argument_error(Batch::copy_from(Arc::clone(&wanted), 2, &[]));
-    expect_argument_error(Batch::copy_from(wanted, 2, &[array.clone(), array]));
+    expect_argument_error(Batch::copy_from(Arc::clone(&expected_schema), 2, &[]));
+    expect_argument_error(Batch::copy_from(
+        expected_schema,
+        2,
+        &[array.clone(), array],
+    ));
 }

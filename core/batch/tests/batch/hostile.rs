@@ -37,23 +37,23 @@ fn decode_and_read(schema: &Arc<RowSchema>, stream: Vec<u8>) -> Option<Batch> {
 
 /// Compares the batch with the result of arrow-rs, unless that panics.
 fn agrees(batch: &Batch, stream: &[u8]) -> bool {
-    let theirs = catch_unwind(|| arrow(stream));
-    match theirs {
-        Ok(Some(theirs)) => theirs == batch.to_arrow().unwrap(),
+    let arrow_batch = catch_unwind(|| arrow(stream));
+    match arrow_batch {
+        Ok(Some(arrow_batch)) => arrow_batch == batch.to_arrow().unwrap(),
         _ => true,
     }
 }
 
-fn quietly<T>(run: impl FnOnce() -> T) -> T {
+fn without_panic_output<T>(run: impl FnOnce() -> T) -> T {
     // Silence the panics of arrow-rs on invalid input.
     static QUIET: std::sync::Once = std::sync::Once::new();
     QUIET.call_once(|| {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            let ours = panic
+            let is_our_panic = panic
                 .location()
                 .is_none_or(|location| !location.file().contains("arrow"));
-            if ours {
+            if is_our_panic {
                 previous_hook(panic);
             }
         }));
@@ -67,14 +67,14 @@ proptest! {
     // rule: EC-3
     #[test]
     fn bit_flips(seed: u64, flips in prop::collection::vec(any::<u64>(), 1..4)) {
-        let built = any_batch(seed);
-        let mut stream = built.stream().unwrap().to_vec();
+        let original = any_batch(seed);
+        let mut stream = original.stream().unwrap().to_vec();
         for flip in flips {
             let at = (flip >> 8) as usize % stream.len();
             stream[at] ^= 1 << (flip % 8);
         }
-        if let Some(batch) = decode_and_read(built.schema(), stream.clone()) {
-            prop_assert!(quietly(|| agrees(&batch, &stream)));
+        if let Some(batch) = decode_and_read(original.schema(), stream.clone()) {
+            prop_assert!(without_panic_output(|| agrees(&batch, &stream)));
         }
     }
 
@@ -84,8 +84,8 @@ proptest! {
         seed: u64,
         writes in prop::collection::vec((any::<u64>(), any::<u64>()), 1..4)
     ) {
-        let built = any_batch(seed);
-        let mut stream = built.stream().unwrap().to_vec();
+        let original = any_batch(seed);
+        let mut stream = original.stream().unwrap().to_vec();
         for (location, value) in writes {
             let value = match value % 5 {
                 0 => u32::MAX,
@@ -97,51 +97,51 @@ proptest! {
             let at = (location as usize % (stream.len() - 3)) & !3;
             stream[at..at + 4].copy_from_slice(&value.to_le_bytes());
         }
-        decode_and_read(built.schema(), stream);
+        decode_and_read(original.schema(), stream);
     }
 
     #[test]
     fn random_bytes_are_rejected(seed: u64, bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        let built = any_batch(seed);
-        prop_assert!(decode_and_read(built.schema(), bytes.clone()).is_none());
+        let original = any_batch(seed);
+        prop_assert!(decode_and_read(original.schema(), bytes.clone()).is_none());
         // Also after a valid schema.
-        let stream = built.stream().unwrap();
+        let stream = original.stream().unwrap();
         let metadata = u32::from_le_bytes(stream[4..8].try_into().unwrap()) as usize;
         let mut stream = stream[..8 + metadata].to_vec();
         stream.extend(bytes);
-        prop_assert!(decode_and_read(built.schema(), stream).is_none());
+        prop_assert!(decode_and_read(original.schema(), stream).is_none());
     }
 
     // rule: EC-3
     #[test]
     fn truncated_stream_is_rejected(seed: u64) {
-        let built = any_batch(seed);
-        let stream = built.stream().unwrap();
+        let original = any_batch(seed);
+        let stream = original.stream().unwrap();
         for end in 0..stream.len() {
-            prop_assert!(decode_and_read(built.schema(), stream[..end].to_vec()).is_none());
+            prop_assert!(decode_and_read(original.schema(), stream[..end].to_vec()).is_none());
         }
     }
 
     #[test]
     fn different_schema_is_rejected(seed: u64) {
-        let built = any_batch(seed);
+        let original = any_batch(seed);
         let other = super::random::any_schema(&mut Random::new(seed.wrapping_add(1)));
-        let read = Batch::read(Arc::clone(&other), built.stream().unwrap().clone());
-        let same_fields = other.fields.iter().zip(&built.schema().fields).all(|(one, two)| {
+        let read = Batch::read(Arc::clone(&other), original.stream().unwrap().clone());
+        let same_fields = other.fields.iter().zip(&original.schema().fields).all(|(one, two)| {
             (&one.name, &one.field_type, one.nullable) == (&two.name, &two.field_type, two.nullable)
-        }) && other.fields.len() == built.schema().fields.len();
+        }) && other.fields.len() == original.schema().fields.len();
         prop_assert_eq!(read.is_ok(), same_fields);
     }
 }
 
 /// Replaces the only occurrence of `from`.
 fn patched(stream: &[u8], from: &[u8], to: &[u8]) -> Bytes {
-    let found: Vec<usize> = (0..stream.len() - from.len())
+    let positions: Vec<usize> = (0..stream.len() - from.len())
         .filter(|at| stream[*at..].starts_with(from))
         .collect();
-    assert_eq!(found.len(), 1);
+    assert_eq!(positions.len(), 1);
     let mut patched = stream.to_vec();
-    patched[found[0]..found[0] + to.len()].copy_from_slice(to);
+    patched[positions[0]..positions[0] + to.len()].copy_from_slice(to);
     Bytes::from(patched)
 }
 
@@ -157,8 +157,10 @@ fn utf8_is_required_only_for_values() {
         .unwrap();
     let batch = builder.finish().unwrap();
     let stream = batch.stream().unwrap();
-    let broken = patched(stream, b"value", &[0xff; 5]);
-    assert!(expect_stream_error(Batch::read(Arc::clone(&schema), broken)).contains("UTF-8"));
+    let corrupt_stream = patched(stream, b"value", &[0xff; 5]);
+    assert!(
+        expect_stream_error(Batch::read(Arc::clone(&schema), corrupt_stream)).contains("UTF-8")
+    );
     let ghost = patched(stream, b"ghost", &[0xff; 5]);
     let read = Batch::read(schema, ghost).unwrap();
     assert_eq!(snapshot(&read), snapshot(&batch));

@@ -91,7 +91,7 @@ pub struct Column {
     rows: Vec<Option<String>>,
 }
 
-fn joined(list: &[String]) -> String {
+fn format_list(list: &[String]) -> String {
     format!("[{}]", list.join(";"))
 }
 
@@ -106,14 +106,17 @@ fn cells(batch: &Batch, column: usize, level: usize) -> Vec<String> {
             assert_eq!((offsets.len(), offsets[0]), (count + 1, 0));
             let elements = cells(batch, column, level + 1);
             assert_eq!(*offsets.last().unwrap(), elements.len() as u64);
-            let range = |pair: &[u64]| joined(&elements[pair[0] as usize..pair[1] as usize]);
+            let range = |pair: &[u64]| format_list(&elements[pair[0] as usize..pair[1] as usize]);
             offsets.windows(2).map(range).collect()
         }
         FieldTypeShape::FixedListFieldType(list) => {
             expect_type_error(batch.offsets(column, level));
             let elements = cells(batch, column, level + 1);
             assert_eq!(elements.len(), count * list.length as usize);
-            elements.chunks(list.length as usize).map(joined).collect()
+            elements
+                .chunks(list.length as usize)
+                .map(format_list)
+                .collect()
         }
         FieldTypeShape::ScalarFieldType(scalar) => match scalar.scalar {
             ScalarType::String | ScalarType::Bytes => {

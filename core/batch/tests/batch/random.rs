@@ -45,22 +45,22 @@ pub(crate) const SCALARS: [ScalarType; 14] = [
 ];
 
 fn field_type(random: &mut Random) -> FieldType {
-    let mut found = scalar(SCALARS[random.below(14) as usize]);
+    let mut current_type = scalar(SCALARS[random.below(14) as usize]);
     for _ in 0..random.below(4) {
-        found = match random.below(2) {
-            0 => list(found),
-            _ => fixed(found, 1 + random.below(3) as u32),
+        current_type = match random.below(2) {
+            0 => list(current_type),
+            _ => fixed(current_type, 1 + random.below(3) as u32),
         };
     }
-    found
+    current_type
 }
 
 pub(crate) fn any_schema(random: &mut Random) -> Arc<RowSchema> {
     let fields = (0..1 + random.below(4)).map(|index| {
-        let found = field(&format!("f{index}"), field_type(random));
+        let new_field = field(&format!("f{index}"), field_type(random));
         match random.below(2) {
-            0 => found,
-            _ => nullable(found),
+            0 => new_field,
+            _ => nullable(new_field),
         }
     });
     schema(fields.collect())
@@ -69,9 +69,9 @@ pub(crate) fn any_schema(random: &mut Random) -> Arc<RowSchema> {
 fn offsets(random: &mut Random, cells: usize) -> Vec<u64> {
     let mut offsets = vec![0];
     // Keep lists short, so that nested ones stay small.
-    let most = if cells > 40 { 2 } else { 4 };
+    let max_length = if cells > 40 { 2 } else { 4 };
     for _ in 0..cells {
-        offsets.push(offsets.last().unwrap() + random.below(most));
+        offsets.push(offsets.last().unwrap() + random.below(max_length));
     }
     offsets
 }
@@ -86,8 +86,8 @@ pub(crate) fn fill(random: &mut Random, builder: &mut Builder, schema: &RowSchem
             builder.states(column, &states).unwrap();
         }
         let mut cells = rows;
-        for (level, found) in levels(&field.field_type).enumerate() {
-            let kind = match &found.shape {
+        for (level, level_type) in levels(&field.field_type).enumerate() {
+            let kind = match &level_type.shape {
                 FieldTypeShape::ListFieldType(_) => {
                     let ends = offsets(random, cells);
                     cells = *ends.last().unwrap() as usize;

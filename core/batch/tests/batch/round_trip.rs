@@ -20,15 +20,15 @@ pub(crate) fn arrow(stream: &[u8]) -> Option<StructArray> {
 }
 
 /// Collects the address and length of each buffer.
-fn addresses(array: &arrow_data::ArrayData, found: &mut Vec<(usize, usize)>) {
+fn addresses(array: &arrow_data::ArrayData, ranges: &mut Vec<(usize, usize)>) {
     for buffer in array.buffers() {
-        found.push((buffer.as_ptr() as usize, buffer.len()));
+        ranges.push((buffer.as_ptr() as usize, buffer.len()));
     }
     if let Some(nulls) = array.nulls() {
-        found.push((nulls.buffer().as_ptr() as usize, nulls.buffer().len()));
+        ranges.push((nulls.buffer().as_ptr() as usize, nulls.buffer().len()));
     }
     for child in array.child_data() {
-        addresses(child, found);
+        addresses(child, ranges);
     }
 }
 
@@ -40,47 +40,48 @@ proptest! {
     // rule: P-3, EC-3, B-13, R-3, R-5
     #[test]
     fn built_batch_round_trips(seed: u64) {
-        let built = any_batch(seed);
-        let stream = built.stream().unwrap().clone();
-        let read = Batch::read(Arc::clone(built.schema()), stream.clone()).unwrap();
-        prop_assert_eq!(read.rows(), built.rows());
-        prop_assert_eq!(snapshot(&read), snapshot(&built));
+        let original = any_batch(seed);
+        let stream = original.stream().unwrap().clone();
+        let read = Batch::read(Arc::clone(original.schema()), stream.clone()).unwrap();
+        prop_assert_eq!(read.rows(), original.rows());
+        prop_assert_eq!(snapshot(&read), snapshot(&original));
         prop_assert_eq!(read.stream().unwrap(), &stream);
         // Arrow's own reader sees the same, in the same types.
-        let theirs = arrow(&stream).unwrap();
-        let ours = built.to_arrow().unwrap();
-        prop_assert_eq!(theirs.data_type(), ours.data_type());
-        prop_assert_eq!(&theirs, &read.to_arrow().unwrap());
+        let arrow_batch = arrow(&stream).unwrap();
+        let our_batch = original.to_arrow().unwrap();
+        prop_assert_eq!(arrow_batch.data_type(), our_batch.data_type());
+        prop_assert_eq!(&arrow_batch, &read.to_arrow().unwrap());
         // Written again from its columns, it is the same stream.
         let columns: Vec<_> =
             read.to_arrow().unwrap().columns().iter().map(|one| one.to_data()).collect();
-        let copy = Batch::copy_from(Arc::clone(built.schema()), built.rows(), &columns).unwrap();
+        let copy =
+            Batch::copy_from(Arc::clone(original.schema()), original.rows(), &columns).unwrap();
         prop_assert_eq!(copy.stream().unwrap(), &stream);
     }
 
     #[test]
     fn decoding_is_zero_copy(seed: u64) {
-        let built = any_batch(seed);
-        let stream = aligned(built.stream().unwrap());
-        let read = Batch::read(Arc::clone(built.schema()), stream.clone()).unwrap();
+        let original = any_batch(seed);
+        let stream = aligned(original.stream().unwrap());
+        let read = Batch::read(Arc::clone(original.schema()), stream.clone()).unwrap();
         let mut places = Vec::new();
         addresses(&read.to_arrow().unwrap().to_data(), &mut places);
         let begin = stream.as_ptr() as usize;
         for (address, length) in places {
-            let within = address >= begin && address + length <= begin + stream.len();
+            let is_in_stream = address >= begin && address + length <= begin + stream.len();
             // An empty array's single offset is allocated separately.
-            prop_assert!(within || built.rows() == 0 || length <= 4, "{address} {length}");
+            prop_assert!(is_in_stream || original.rows() == 0 || length <= 4, "{address} {length}");
         }
     }
 
     #[test]
     fn misaligned_stream_is_accepted(seed: u64, shift in 1_usize..8) {
-        let built = any_batch(seed);
+        let original = any_batch(seed);
         let mut bytes = vec![0; shift];
-        bytes.extend_from_slice(built.stream().unwrap());
+        bytes.extend_from_slice(original.stream().unwrap());
         let stream = aligned(&bytes).slice(shift..);
-        let read = Batch::read(Arc::clone(built.schema()), stream).unwrap();
-        prop_assert_eq!(snapshot(&read), snapshot(&built));
+        let read = Batch::read(Arc::clone(original.schema()), stream).unwrap();
+        prop_assert_eq!(snapshot(&read), snapshot(&original));
     }
 
     #[test]
@@ -138,10 +139,10 @@ fn nested_types_round_trip() {
                 for rows in [0, 1, 9] {
                     let mut builder = Builder::new(Arc::clone(&schema), rows).unwrap();
                     fill(&mut Random::new(1), &mut builder, &schema, rows);
-                    let built = builder.finish().unwrap();
-                    let stream = built.stream().unwrap().clone();
+                    let original = builder.finish().unwrap();
+                    let stream = original.stream().unwrap().clone();
                     let read = Batch::read(Arc::clone(&schema), stream).unwrap();
-                    assert_eq!(snapshot(&read), snapshot(&built));
+                    assert_eq!(snapshot(&read), snapshot(&original));
                 }
             }
         }

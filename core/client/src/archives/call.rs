@@ -234,14 +234,14 @@ impl Call {
     /// applies backpressure to the server.
     fn drive(&mut self, cx: &mut Context<'_>) {
         while self.end_cause.is_none() && self.received.is_empty() {
-            let broken = match Pin::new(&mut self.connection).poll(cx) {
+            let connection_error = match Pin::new(&mut self.connection).poll(cx) {
                 Poll::Ready(reason) => Some(reason),
                 Poll::Pending => None,
             };
             match self.reader.poll(cx, |frame| self.received.push_back(frame)) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(cause)) => self.end_cause = Some(cause),
-                Poll::Pending => match broken {
+                Poll::Pending => match connection_error {
                     Some(reason) => self.end_cause = Some(Cause::Lost(reason)),
                     None => return,
                 },

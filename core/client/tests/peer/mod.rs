@@ -82,8 +82,8 @@ pub(crate) fn go_away(last: u32, code: u32) -> Vec<u8> {
     frame(GOAWAY, 0, 0, &payload)
 }
 
-pub(crate) fn window_update(stream: u32, by: u32) -> Vec<u8> {
-    frame(WINDOW_UPDATE, 0, stream, &by.to_be_bytes())
+pub(crate) fn window_update(stream: u32, increment: u32) -> Vec<u8> {
+    frame(WINDOW_UPDATE, 0, stream, &increment.to_be_bytes())
 }
 
 /// Encodes response headers that leave the stream open.
@@ -102,7 +102,7 @@ pub(crate) struct Conn {
     pub number: usize,
     socket: TcpStream,
     buffer: Vec<u8>,
-    seen: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
+    message_log: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
 }
 
 impl Conn {
@@ -120,7 +120,7 @@ impl Conn {
     }
 
     /// Waits for acknowledgements of settings or pings.
-    pub(crate) fn acknowledged(&mut self, times: usize) -> bool {
+    pub(crate) fn wait_for_acks(&mut self, times: usize) -> bool {
         let mut left = times;
         while left > 0 {
             match self.frame() {
@@ -200,8 +200,8 @@ impl Conn {
                 if self.buffer.len() >= 5 + length {
                     let frame: Vec<u8> = self.buffer.drain(..5 + length).skip(5).collect();
                     let received = decode_client(&Frame::copy_from(&frame)).unwrap();
-                    let mut seen = self.seen.lock().unwrap();
-                    seen.push((self.number, received.clone()));
+                    let mut message_log = self.message_log.lock().unwrap();
+                    message_log.push((self.number, received.clone()));
                     return Some(received);
                 }
             }
@@ -267,9 +267,9 @@ impl Conn {
     }
 
     /// Stops reading until the flag is set.
-    pub(crate) fn stall(&mut self, until: &AtomicBool) {
+    pub(crate) fn stall(&mut self, resume_flag: &AtomicBool) {
         let started = Instant::now();
-        while !until.load(Ordering::SeqCst) {
+        while !resume_flag.load(Ordering::SeqCst) {
             assert!(started.elapsed() < TIMEOUT, "timed out while stalling");
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -278,30 +278,37 @@ impl Conn {
 
 /// Panics if the error is a timeout rather than a disconnect.
 fn assert_disconnected(error: &std::io::Error) {
-    let late = matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
-    assert!(!late, "the client did not disconnect");
+    let timed_out = matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
+    assert!(!timed_out, "the client did not disconnect");
 }
 
 /// A server that runs a script for each connection.
 pub(crate) struct Peer {
     pub origin: Origin,
-    seen: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
+    message_log: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
     connections: Arc<AtomicUsize>,
     stopped: Arc<AtomicBool>,
-    listening: Option<JoinHandle<()>>,
+    listener_thread: Option<JoinHandle<()>>,
 }
 
 impl Peer {
     pub(crate) fn start(script: impl Fn(&mut Conn) + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let seen = Arc::new(Mutex::new(Vec::new()));
+        let message_log = Arc::new(Mutex::new(Vec::new()));
         let connections = Arc::new(AtomicUsize::new(0));
         let stopped = Arc::new(AtomicBool::new(false));
-        let listening = {
-            let (seen, connections, stopped) = (seen.clone(), connections.clone(), stopped.clone());
+        let listener_thread = {
+            let (message_log, connections, stopped) =
+                (message_log.clone(), connections.clone(), stopped.clone());
             std::thread::spawn(move || {
-                listen(&listener, &seen, &connections, &stopped, Arc::new(script))
+                listen(
+                    &listener,
+                    &message_log,
+                    &connections,
+                    &stopped,
+                    Arc::new(script),
+                )
             })
         };
         let origin = Origin {
@@ -311,10 +318,10 @@ impl Peer {
         };
         Self {
             origin,
-            seen,
+            message_log,
             connections,
             stopped,
-            listening: Some(listening),
+            listener_thread: Some(listener_thread),
         }
     }
 
@@ -335,8 +342,8 @@ impl Peer {
 
     /// Returns the connection index and reference of each command received.
     pub(crate) fn commands(&self) -> Vec<(usize, String)> {
-        let seen = self.seen.lock().unwrap();
-        let commands = seen.iter().filter_map(|(number, message)| {
+        let message_log = self.message_log.lock().unwrap();
+        let commands = message_log.iter().filter_map(|(number, message)| {
             let ClientRequest::CommandRequest(command) = &message.request else {
                 return None;
             };
@@ -352,16 +359,16 @@ impl Drop for Peer {
         self.stopped.store(true, Ordering::SeqCst);
         let address = SocketAddr::from(([127, 0, 0, 1], self.origin.port));
         let _ = TcpStream::connect(address);
-        let ended = self.listening.take().map(JoinHandle::join);
+        let join_result = self.listener_thread.take().map(JoinHandle::join);
         if !std::thread::panicking() {
-            assert!(matches!(ended, Some(Ok(()))), "a script failed");
+            assert!(matches!(join_result, Some(Ok(()))), "a script failed");
         }
     }
 }
 
 fn listen(
     listener: &TcpListener,
-    seen: &Arc<Mutex<Vec<(usize, ClientMessage)>>>,
+    message_log: &Arc<Mutex<Vec<(usize, ClientMessage)>>>,
     connections: &AtomicUsize,
     stopped: &AtomicBool,
     script: Arc<impl Fn(&mut Conn) + Send + Sync + 'static>,
@@ -380,7 +387,7 @@ fn listen(
             number,
             socket,
             buffer: Vec::new(),
-            seen: seen.clone(),
+            message_log: message_log.clone(),
         };
         let script = script.clone();
         scripts.push(std::thread::spawn(move || script(&mut conn)));

@@ -17,7 +17,7 @@ thread_local! {
 pub(crate) fn answer(request: &ClientRequest) -> Option<ReplyBody> {
     let message = String::new();
     Some(match request {
-        ClientRequest::OpenIngestorRequest(asked) if asked.ingestor == "refused" => {
+        ClientRequest::OpenIngestorRequest(open) if open.ingestor == "refused" => {
             ReplyBody::OpenIngestorOutcome(OpenIngestorOutcome {
                 disposition: OpenIngestorDisposition::ProducerRefused(ProducerRefused {
                     refusal: ProducerRefusal::IngestorNotFound,
@@ -25,12 +25,12 @@ pub(crate) fn answer(request: &ClientRequest) -> Option<ReplyBody> {
                 message: "there is none".to_owned(),
             })
         }
-        ClientRequest::OpenIngestorRequest(asked) => {
+        ClientRequest::OpenIngestorRequest(open) => {
             ReplyBody::OpenIngestorOutcome(OpenIngestorOutcome {
                 disposition: OpenIngestorDisposition::ProducerOpened(ProducerOpened {
-                    domain: asked.domain.clone(),
-                    ingestor: asked.ingestor.clone(),
-                    fields: asked.expected_fields.clone(),
+                    domain: open.domain.clone(),
+                    ingestor: open.ingestor.clone(),
+                    fields: open.expected_fields.clone(),
                     generation: 3,
                     contract: Fingerprint { bytes: [7; 32] },
                     attachment: [1; 16],
@@ -38,30 +38,30 @@ pub(crate) fn answer(request: &ClientRequest) -> Option<ReplyBody> {
                     ack_timeout_nanos: 1_000_000_000,
                     retry_backoff_nanos: 1_000_000,
                     retry_max_backoff_nanos: 2_000_000,
-                    granted_batches: asked.max_outstanding_batches,
-                    granted_bytes: asked.max_outstanding_bytes,
-                    max_batch_bytes: asked.max_outstanding_bytes.min(4096),
+                    granted_batches: open.max_outstanding_batches,
+                    granted_bytes: open.max_outstanding_bytes,
+                    max_batch_bytes: open.max_outstanding_bytes.min(4096),
                     max_batch_rows: ROWS,
                     admission: ProducerAdmission::Open,
                 }),
                 message,
             })
         }
-        ClientRequest::OpenEmitterRequest(asked) => {
+        ClientRequest::OpenEmitterRequest(open) => {
             ReplyBody::OpenEmitterOutcome(OpenEmitterOutcome {
                 disposition: OpenEmitterDisposition::EmitterOpened(EmitterOpened {
-                    domain: asked.domain.clone(),
-                    emitter: asked.emitter.clone(),
-                    fields: asked.expected_fields.clone(),
+                    domain: open.domain.clone(),
+                    emitter: open.emitter.clone(),
+                    fields: open.expected_fields.clone(),
                     generation: 3,
                     contract: Fingerprint { bytes: [8; 32] },
                     window: ConsumerWindow::SequentialConsumerWindow,
                     ack_timeout_nanos: 1_000_000_000,
                     retry_backoff_nanos: 1_000_000,
                     retry_max_backoff_nanos: 2_000_000,
-                    granted_batches: asked.max_outstanding_batches,
-                    granted_bytes: asked.max_outstanding_bytes,
-                    max_batch_bytes: asked.max_outstanding_bytes.min(4096),
+                    granted_batches: open.max_outstanding_batches,
+                    granted_bytes: open.max_outstanding_bytes,
+                    max_batch_bytes: open.max_outstanding_bytes.min(4096),
                     max_batch_rows: ROWS,
                 }),
                 message,

@@ -52,7 +52,7 @@ pub(crate) enum ServerEvent {
 
 pub(crate) struct Server {
     pub origin: Origin,
-    seen: Receiver<ServerEvent>,
+    event_channel: Receiver<ServerEvent>,
 }
 
 impl Server {
@@ -64,7 +64,7 @@ impl Server {
     /// Like `start`, with optional TLS.
     pub(crate) fn start_with(behaviours: Vec<Behaviour>, tls: Option<Arc<ServerConfig>>) -> Self {
         let secure = tls.is_some();
-        let (sender, seen) = channel();
+        let (sender, event_channel) = channel();
         let (port, bound) = channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -83,14 +83,14 @@ impl Server {
                     socket.set_nodelay(true).unwrap();
                     let behaviour = behaviours.get(count).or(behaviours.last()).unwrap().clone();
                     count += 1;
-                    let seen = sender.clone();
+                    let event_channel = sender.clone();
                     let tls = tls.clone().map(TlsAcceptor::from);
                     tokio::spawn(async move {
                         match tls {
-                            None => serve(socket, behaviour, seen).await,
+                            None => serve(socket, behaviour, event_channel).await,
                             Some(tls) => {
                                 if let Ok(socket) = tls.accept(socket).await {
-                                    serve(socket, behaviour, seen).await;
+                                    serve(socket, behaviour, event_channel).await;
                                 }
                             }
                         }
@@ -105,13 +105,13 @@ impl Server {
                 host: if secure { "localhost" } else { "127.0.0.1" }.to_owned(),
                 port,
             },
-            seen,
+            event_channel,
         }
     }
 
     /// Waits for the next event.
     pub(crate) fn next(&self) -> ServerEvent {
-        self.seen
+        self.event_channel
             .recv_timeout(Duration::from_secs(20))
             .expect("timed out waiting for a server event")
     }
@@ -135,7 +135,7 @@ impl Server {
 
     /// Drains the unread events.
     pub(crate) fn rest(&self) -> Vec<ServerEvent> {
-        self.seen.try_iter().collect()
+        self.event_channel.try_iter().collect()
     }
 }
 
@@ -163,13 +163,18 @@ fn trailers(code: &str, message: &str) -> HeaderMap {
 async fn serve(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     behaviour: Behaviour,
-    seen: Sender<ServerEvent>,
+    event_channel: Sender<ServerEvent>,
 ) {
     let Ok(mut connection) = h2::server::handshake(socket).await else {
         return;
     };
     while let Some(Ok((request, respond))) = connection.accept().await {
-        tokio::spawn(exchange(behaviour.clone(), request, respond, seen.clone()));
+        tokio::spawn(exchange(
+            behaviour.clone(),
+            request,
+            respond,
+            event_channel.clone(),
+        ));
     }
 }
 
@@ -177,16 +182,16 @@ async fn exchange(
     behaviour: Behaviour,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
-    seen: Sender<ServerEvent>,
+    event_channel: Sender<ServerEvent>,
 ) {
     let (parts, body) = request.into_parts();
-    let _ = seen.send(ServerEvent::Opened(Request::from_parts(parts, ())));
-    let mut sending = None;
+    let _ = event_channel.send(ServerEvent::Opened(Request::from_parts(parts, ())));
+    let mut send_stream = None;
     match &behaviour {
         Behaviour::Lead => {
             let mut stream = respond.send_response(grpc(), false).unwrap();
             stream.send_data(leads(), false).unwrap();
-            sending = Some(stream);
+            send_stream = Some(stream);
         }
         Behaviour::Refuse(code, text) => {
             let mut response = grpc();
@@ -201,18 +206,18 @@ async fn exchange(
         Behaviour::Raw(bytes) => {
             let mut stream = respond.send_response(grpc(), false).unwrap();
             stream.send_data(Bytes::from(bytes.clone()), false).unwrap();
-            sending = Some(stream);
+            send_stream = Some(stream);
         }
         Behaviour::Silent => {}
     }
-    read(body, sending, seen).await;
+    read(body, send_stream, event_channel).await;
     drop(respond);
 }
 
 async fn read(
     mut body: RecvStream,
-    mut sending: Option<SendStream<Bytes>>,
-    seen: Sender<ServerEvent>,
+    mut send_stream: Option<SendStream<Bytes>>,
+    event_channel: Sender<ServerEvent>,
 ) {
     let mut buffer = Vec::new();
     loop {
@@ -222,14 +227,14 @@ async fn read(
                 buffer.extend_from_slice(&bytes);
             }
             Some(Err(error)) => {
-                let _ = seen.send(match error.reason() {
+                let _ = event_channel.send(match error.reason() {
                     Some(reason) if error.is_reset() => ServerEvent::Reset(reason),
                     _ => ServerEvent::Lost,
                 });
                 return;
             }
             None => {
-                let _ = seen.send(ServerEvent::HalfClosed);
+                let _ = event_channel.send(ServerEvent::HalfClosed);
                 return;
             }
         }
@@ -241,8 +246,9 @@ async fn read(
             }
             let frame: Vec<u8> = buffer.drain(..5 + len).skip(5).collect();
             let received = decode_client(&Frame::copy_from(&frame)).unwrap();
-            let _ = seen.send(ServerEvent::Message(received.clone()));
-            if let (Some(stream), Some(body)) = (&mut sending, endpoints::answer(&received.request))
+            let _ = event_channel.send(ServerEvent::Message(received.clone()));
+            if let (Some(stream), Some(body)) =
+                (&mut send_stream, endpoints::answer(&received.request))
             {
                 let request_id = received.request_id;
                 let body = ServerBody::Reply(Reply { request_id, body });
@@ -255,15 +261,20 @@ async fn read(
                     received.request_id,
                     &command.query,
                     &command.execution_reference,
-                    &mut sending,
+                    &mut send_stream,
                 );
             }
         }
     }
 }
 
-fn answer(request_id: u64, query: &str, reference: &str, sending: &mut Option<SendStream<Bytes>>) {
-    let Some(stream) = sending else { return };
+fn answer(
+    request_id: u64,
+    query: &str,
+    reference: &str,
+    send_stream: &mut Option<SendStream<Bytes>>,
+) {
+    let Some(stream) = send_stream else { return };
     match query {
         "HANG;" => {}
         "RESET;" => stream.send_reset(Reason::INTERNAL_ERROR),

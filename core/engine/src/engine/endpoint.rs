@@ -401,7 +401,7 @@ impl Producer {
         self.uncounted_results.push(outcome.result);
         let (waiting, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.rejoins)
             .into_iter()
-            .partition(|(_, wanted)| *wanted == submission);
+            .partition(|(_, awaited_id)| *awaited_id == submission);
         self.rejoins = others;
         // Waiting calls get the outcome even if another caller released the submission.
         if entry.released || !waiting.is_empty() {

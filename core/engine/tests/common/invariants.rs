@@ -15,17 +15,17 @@ const MAX_OPENS_PER_SECOND: usize = 60;
 pub(crate) struct ConnState {
     pub origin: String,
     /// The engine received a frame on this connection.
-    pub spoke: bool,
+    pub has_received: bool,
     /// The connection was reset or lost.
-    pub over: bool,
+    pub is_ended: bool,
     pub reset: bool,
     used: BTreeSet<u64>,
     /// Requests in flight.
     pub flights: BTreeMap<u64, ClientRequest>,
     /// Subscriptions requested on this connection.
-    pub asked: BTreeSet<String>,
+    pub requested_names: BTreeSet<String>,
     /// Subscriptions that must be restored before any command.
-    owed: BTreeSet<String>,
+    names_to_restore: BTreeSet<String>,
     /// Clocks requested on this connection.
     asked_clocks: BTreeSet<String>,
     owed_clocks: BTreeSet<String>,
@@ -50,7 +50,7 @@ pub(crate) struct Invariants {
     /// The first request sent for each reference (E-2).
     commands: HashMap<String, CommandRequest>,
     /// Subscriptions that a new connection must restore.
-    pub kept: BTreeSet<String>,
+    pub live_names: BTreeSet<String>,
     /// Clocks that a new connection must restore.
     pub kept_clocks: BTreeSet<String>,
     /// Clocks reported as already attached, for which no state event is required.
@@ -62,9 +62,9 @@ pub(crate) struct Invariants {
     /// The latest preview of each transaction.
     previews: HashMap<String, TransactionPreviewIdentity>,
     /// Transactions reported as taken over.
-    taken: BTreeSet<String>,
+    taken_over_ids: BTreeSet<String>,
     /// Host-supplied parameters, which are exempt from the checks.
-    pub given: HashMap<String, ExplicitParts>,
+    pub explicit_parts: HashMap<String, ExplicitParts>,
     /// The transaction that each command was first sent in.
     pub original_transaction: HashMap<String, Option<String>>,
     opens: VecDeque<u64>,
@@ -105,14 +105,14 @@ impl ConnState {
 
     /// Asserts that all restorations were sent first (D-5).
     fn assert_restored(&self, message: &ClientMessage) {
-        let late: Vec<_> = self
-            .owed
-            .difference(&self.asked)
+        let missing_names: Vec<_> = self
+            .names_to_restore
+            .difference(&self.requested_names)
             .chain(self.owed_clocks.difference(&self.asked_clocks))
             .collect();
         assert!(
-            late.is_empty(),
-            "{message:?} before {late:?} were opened again (D-5)"
+            missing_names.is_empty(),
+            "{message:?} before {missing_names:?} were opened again (D-5)"
         );
     }
 }
@@ -122,12 +122,12 @@ impl Invariants {
     pub(crate) fn output(&mut self, now: u64, output: &Output) -> Option<ClientMessage> {
         match output {
             Output::Open { conn, origin } => {
-                let watched = ConnState {
+                let conn_state = ConnState {
                     origin: origin.to_string(),
                     ..ConnState::default()
                 };
                 assert!(
-                    self.conns.insert(*conn, watched).is_none(),
+                    self.conns.insert(*conn, conn_state).is_none(),
                     "{conn:?} opened twice"
                 );
                 self.opened += 1;
@@ -143,16 +143,16 @@ impl Invariants {
                 None
             }
             Output::Reset { conn } => {
-                let watched = self.conns.get_mut(conn).expect("a reset of an opened one");
-                assert!(!watched.reset, "{conn:?} reset twice");
-                watched.reset = true;
-                watched.over = true;
+                let conn_state = self.conns.get_mut(conn).expect("a reset of an opened one");
+                assert!(!conn_state.reset, "{conn:?} reset twice");
+                conn_state.reset = true;
+                conn_state.is_ended = true;
                 None
             }
             Output::Send { conn, frame } => {
                 let message = decode_client(&Frame::copy_from(&frame.to_vec()))
                     .expect("a frame of the protocol");
-                self.sent(*conn, &message);
+                self.record_request(*conn, &message);
                 Some(message)
             }
             Output::Done { .. }
@@ -162,34 +162,38 @@ impl Invariants {
         }
     }
 
-    fn sent(&mut self, conn: ConnId, message: &ClientMessage) {
-        let watched = self.conns.get_mut(&conn).expect("sent on an opened one");
+    fn record_request(&mut self, conn: ConnId, message: &ClientMessage) {
+        let conn_state = self.conns.get_mut(&conn).expect("sent on an opened one");
         assert!(
-            watched.spoke,
+            conn_state.has_received,
             "sent on {conn:?} before the server spoke: {message:?}"
         );
         assert!(
-            !watched.over,
+            !conn_state.is_ended,
             "sent on {conn:?} after its end (D-6): {message:?}"
         );
         let id = message.request_id;
         assert!(id != 0, "request identity zero (C-1)");
-        assert!(watched.used.insert(id), "{id} used twice (C-1, C-5)");
+        assert!(conn_state.used.insert(id), "{id} used twice (C-1, C-5)");
         match &message.request {
             ClientRequest::CommandRequest(command) => {
-                watched.assert_restored(message);
-                watched.commands += 1;
+                conn_state.assert_restored(message);
+                conn_state.commands += 1;
                 let reference = &command.execution_reference;
                 assert_uuid_v7(reference);
                 if verb(&command.query) == "BEGIN" {
-                    watched.binding.insert(id);
+                    conn_state.binding.insert(id);
                 }
                 if !self.commands.contains_key(reference) {
-                    let active = watched.bound.clone();
-                    let given = self.given.get(reference).copied().unwrap_or_default();
+                    let active = conn_state.bound.clone();
+                    let explicit_parts = self
+                        .explicit_parts
+                        .get(reference)
+                        .copied()
+                        .unwrap_or_default();
                     if let Some(position) = command
                         .expected_transaction_position
-                        .filter(|_| !given.position)
+                        .filter(|_| !explicit_parts.position)
                     {
                         let active = active.as_ref().expect("a position outside a transaction");
                         assert_eq!(
@@ -204,7 +208,7 @@ impl Invariants {
                         );
                     }
                     let preview = command.expected_preview.as_ref();
-                    if let Some(preview) = preview.filter(|_| !given.preview) {
+                    if let Some(preview) = preview.filter(|_| !explicit_parts.preview) {
                         assert_eq!(verb(&command.query), "COMMIT");
                         let active = active.as_ref().expect("a preview outside a transaction");
                         assert_eq!(Some(preview), self.previews.get(active), "(X-4)");
@@ -219,47 +223,47 @@ impl Invariants {
                 assert_eq!(first, command, "a repetition that differs (E-2)");
             }
             ClientRequest::SubscribeRequest(subscribe) => {
-                watched.allows(message);
-                watched
-                    .asked
+                conn_state.allows(message);
+                conn_state
+                    .requested_names
                     .insert(subscription_name(&subscribe.statement));
                 assert!(!subscribe.domain.is_empty());
             }
             ClientRequest::CancelRequest(cancel) => {
                 let target = cancel.target_request_id;
                 assert!(
-                    watched.used.contains(&target),
+                    conn_state.used.contains(&target),
                     "a cancellation of nothing (C-9)"
                 );
                 assert!(
                     !matches!(
-                        watched.flights.get(&target),
+                        conn_state.flights.get(&target),
                         Some(ClientRequest::SubmitBatchRequest(_))
                     ),
                     "a cancellation of a batch (P-7)"
                 );
             }
             ClientRequest::AttachDomainClockRequest(attach) => {
-                watched.allows(message);
-                watched.asked_clocks.insert(attach.domain.clone());
+                conn_state.allows(message);
+                conn_state.asked_clocks.insert(attach.domain.clone());
             }
             ClientRequest::UnsubscribeRequest(_) | ClientRequest::DetachDomainClockRequest(_) => {
-                watched.allows(message);
+                conn_state.allows(message);
             }
             ClientRequest::OpenIngestorRequest(_) | ClientRequest::OpenEmitterRequest(_) => {
-                watched.allows(message);
-                watched.assert_restored(message);
+                conn_state.allows(message);
+                conn_state.assert_restored(message);
             }
             ClientRequest::AttachTransactionRequest(attach) => {
-                watched.assert_restored(message);
+                conn_state.assert_restored(message);
                 assert!(
-                    !self.taken.contains(&attach.transaction_id),
+                    !self.taken_over_ids.contains(&attach.transaction_id),
                     "attached back although it was taken over (E-6)"
                 );
-                watched.binding.insert(id);
+                conn_state.binding.insert(id);
             }
             ClientRequest::ReadEmitterBatchRequest(read) => {
-                let parked = watched.flights.values().any(|flight| {
+                let parked = conn_state.flights.values().any(|flight| {
                     matches!(flight, ClientRequest::ReadEmitterBatchRequest(other) if other == read)
                 });
                 assert!(!parked, "two reads of one consumer (EC-2)");
@@ -276,31 +280,31 @@ impl Invariants {
             | ClientRequest::SettleEmitterBatchRequest(_)
             | ClientRequest::CloseEmitterRequest(_) => {}
         }
-        watched.flights.insert(id, message.request.clone());
+        conn_state.flights.insert(id, message.request.clone());
         // Batches are bound by their credit.
-        let counted = watched
+        let in_flight = conn_state
             .flights
             .values()
             .filter(|flight| !matches!(flight, ClientRequest::SubmitBatchRequest(_)))
             .count()
             .saturating_sub(usize::from(self.probes_when_full));
-        assert!(counted <= 64, "more than 64 requests in flight (C-6)");
+        assert!(in_flight <= 64, "more than 64 requests in flight (C-6)");
     }
 
     /// Records an input before the engine receives it.
     pub(crate) fn input(&mut self, input: &Input) {
         match input {
             Input::Frame { conn, frame } => {
-                let Some(watched) = self.conns.get_mut(conn) else {
+                let Some(conn_state) = self.conns.get_mut(conn) else {
                     return;
                 };
                 let Ok(message) = decode_server(frame) else {
                     return;
                 };
-                if !watched.spoke && !watched.over {
-                    watched.spoke = true;
-                    watched.owed = self.kept.clone();
-                    watched.owed_clocks = self.kept_clocks.clone();
+                if !conn_state.has_received && !conn_state.is_ended {
+                    conn_state.has_received = true;
+                    conn_state.names_to_restore = self.live_names.clone();
+                    conn_state.owed_clocks = self.kept_clocks.clone();
                 }
                 let ServerBody::Reply(reply) = message.body else {
                     return;
@@ -308,7 +312,7 @@ impl Invariants {
                 let body = match reply.body {
                     ReplyBody::TransferPart(part) => {
                         let id = reply.request_id;
-                        let parts = watched.parts.entry(id).or_insert_with(|| {
+                        let parts = conn_state.parts.entry(id).or_insert_with(|| {
                             Reassembler::new(id, nervix_wire::Dialect::default())
                         });
                         match parts.push(id, &part) {
@@ -321,25 +325,25 @@ impl Invariants {
                     }
                     body => Some(body),
                 };
-                watched.binding.remove(&reply.request_id);
-                let request = watched.flights.remove(&reply.request_id);
-                if let (Some(body), false) = (body, watched.over) {
-                    self.answered(*conn, request, body);
+                conn_state.binding.remove(&reply.request_id);
+                let request = conn_state.flights.remove(&reply.request_id);
+                if let (Some(body), false) = (body, conn_state.is_ended) {
+                    self.record_reply(*conn, request, body);
                 }
             }
             Input::Message { .. } => panic!("the tests bring frames"),
             Input::Archived { .. } => {}
             Input::Closed { conn, .. } => {
-                if let Some(watched) = self.conns.get_mut(conn) {
-                    watched.over = true;
+                if let Some(conn_state) = self.conns.get_mut(conn) {
+                    conn_state.is_ended = true;
                 }
             }
         }
     }
 
     /// Updates the transaction state from a reply.
-    fn answered(&mut self, conn: ConnId, request: Option<ClientRequest>, body: ReplyBody) {
-        let watched = self.conns.get_mut(&conn).unwrap();
+    fn record_reply(&mut self, conn: ConnId, request: Option<ClientRequest>, body: ReplyBody) {
+        let conn_state = self.conns.get_mut(&conn).unwrap();
         let open = |status: &TransactionStatus| {
             matches!(
                 status.state,
@@ -355,13 +359,13 @@ impl Invariants {
                 }),
             ) => {
                 let status = attached.transaction;
-                watched.bound = Some(status.transaction_id.clone());
+                conn_state.bound = Some(status.transaction_id.clone());
                 self.record_status(status, false);
             }
             (
                 Some(ClientRequest::AttachTransactionRequest(_)),
                 ReplyBody::AttachOutcome(AttachOutcome { .. }),
-            ) => watched.bound = None,
+            ) => conn_state.bound = None,
             (
                 Some(ClientRequest::AttachDomainClockRequest(attach)),
                 ReplyBody::DomainClockAttachOutcome(outcome),
@@ -375,18 +379,19 @@ impl Invariants {
                 _ => {}
             },
             (Some(ClientRequest::CommandRequest(command)), ReplyBody::CommandOutcome(outcome)) => {
-                let done = matches!(outcome.disposition, CommandDisposition::CommandCompleted(_));
+                let is_completed =
+                    matches!(outcome.disposition, CommandDisposition::CommandCompleted(_));
                 match (&*verb(&command.query), &outcome.disposition) {
-                    ("COMMIT" | "REVERT", _) if done => watched.bound = None,
+                    ("COMMIT" | "REVERT", _) if is_completed => conn_state.bound = None,
                     (
                         _,
                         CommandDisposition::TransactionTakenOver(_)
                         | CommandDisposition::TransactionDetached(_),
-                    ) => watched.bound = None,
-                    ("BEGIN", _) if done => {
+                    ) => conn_state.bound = None,
+                    ("BEGIN", _) if is_completed => {
                         let status = outcome.transaction.as_ref().filter(|status| open(status));
                         if let Some(status) = status {
-                            watched.bound = Some(status.transaction_id.clone());
+                            conn_state.bound = Some(status.transaction_id.clone());
                         }
                     }
                     _ => {}
@@ -398,15 +403,15 @@ impl Invariants {
                 ) || outcome.origin == OutcomeOrigin::Recovered;
                 // Every outcome that is not recovered reports the current binding.
                 let active = outcome.transaction.as_ref().filter(|status| open(status));
-                if let (Some(active), None, false) = (active, &watched.bound, unbound) {
-                    watched.bound = Some(active.transaction_id.clone());
+                if let (Some(active), None, false) = (active, &conn_state.bound, unbound) {
+                    conn_state.bound = Some(active.transaction_id.clone());
                 }
-                if let CommandDisposition::TransactionTakenOver(taken) = outcome.disposition {
-                    self.taken.insert(taken.transaction_id);
+                if let CommandDisposition::TransactionTakenOver(takeover) = outcome.disposition {
+                    self.taken_over_ids.insert(takeover.transaction_id);
                 }
                 if let Some(status) = outcome.transaction {
-                    if !open(&status) && watched.bound.as_ref() == Some(&status.transaction_id) {
-                        watched.bound = None;
+                    if !open(&status) && conn_state.bound.as_ref() == Some(&status.transaction_id) {
+                        conn_state.bound = None;
                     }
                     let recovered = outcome.origin == OutcomeOrigin::Recovered;
                     self.record_status(status, recovered);
@@ -414,7 +419,7 @@ impl Invariants {
                 let bound = self
                     .conns
                     .get(&conn)
-                    .and_then(|watched| watched.bound.clone());
+                    .and_then(|conn_state| conn_state.bound.clone());
                 if let Some(inspected) = outcome.inspection {
                     let id = inspected.transaction.transaction_id;
                     let position = inspected.report.position;
@@ -446,33 +451,33 @@ impl Invariants {
     fn record_status(&mut self, status: TransactionStatus, recovered: bool) {
         let id = status.transaction_id;
         self.domains.insert(id.clone(), status.domain);
-        let known = self.positions.entry(id).or_default();
-        if !recovered || status.accepted_operations > *known {
-            *known = status.accepted_operations;
+        let known_position = self.positions.entry(id).or_default();
+        if !recovered || status.accepted_operations > *known_position {
+            *known_position = status.accepted_operations;
         }
     }
 
     /// The host no longer wants this clock, or the server ended it.
     pub(crate) fn disowned_clock(&mut self, domain: &str) {
         self.kept_clocks.remove(domain);
-        for watched in self.conns.values_mut() {
-            watched.owed_clocks.remove(domain);
+        for conn_state in self.conns.values_mut() {
+            conn_state.owed_clocks.remove(domain);
         }
     }
 
     /// The host no longer wants this subscription, or the server ended it.
-    pub(crate) fn disowned(&mut self, name: &str) {
-        self.kept.remove(name);
-        for watched in self.conns.values_mut() {
-            watched.owed.remove(name);
+    pub(crate) fn forget_subscription(&mut self, name: &str) {
+        self.live_names.remove(name);
+        for conn_state in self.conns.values_mut() {
+            conn_state.names_to_restore.remove(name);
         }
     }
 
     /// Returns whether a detach of this clock is in flight on a live connection.
     pub(crate) fn is_detaching(&self, domain: &str) -> bool {
-        self.conns.values().any(|watched| {
-            !watched.over
-                && watched.flights.values().any(|flight| {
+        self.conns.values().any(|conn_state| {
+            !conn_state.is_ended
+                && conn_state.flights.values().any(|flight| {
                     matches!(flight, ClientRequest::DetachDomainClockRequest(detach)
                         if detach.domain == domain)
                 })

@@ -56,7 +56,7 @@ impl Harness {
     }
 }
 
-fn lost(fully_sent: bool, transferred_bytes: u64) -> ArchiveEnd {
+fn lost_transfer(fully_sent: bool, transferred_bytes: u64) -> ArchiveEnd {
     ArchiveEnd::Lost {
         cause: Cause::Lost("reset".into()),
         transferred_bytes,
@@ -202,7 +202,7 @@ fn lost_upload_is_retried() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(UPLOAD);
     let (step, first) = harness.step();
-    harness.ends(step, lost(true, 9));
+    harness.ends(step, lost_transfer(true, 9));
     let (step, second) = harness.next_step();
     assert_eq!(first, second);
     // This refusal does not resolve the first attempt.
@@ -248,8 +248,11 @@ fn refused_upload_is_not_retried() {
         if *failure == UploadFailure::InstallationFailed {
             // The installation may have completed without confirmation.
             let (step, _) = harness.step();
-            let known = installed(&reference);
-            harness.ends(step, upload_reply(Some(ARCHIVE_REQUEST_ID), known));
+            let installed_reply = installed(&reference);
+            harness.ends(
+                step,
+                upload_reply(Some(ARCHIVE_REQUEST_ID), installed_reply),
+            );
             assert_eq!(harness.outcome(call).uploaded, Some(3));
             continue;
         }
@@ -264,7 +267,7 @@ fn transaction_leaves_sent_restore_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.ready(RESTORE);
     let (step, _) = harness.step();
-    harness.ends(step, lost(true, 1));
+    harness.ends(step, lost_transfer(true, 1));
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.begin(conn, "t");
@@ -363,7 +366,7 @@ fn download_retries_after_loss_or_read_failure() {
         message: "a disk".into(),
     });
     let (step, first) = harness.step();
-    harness.ends(step, lost(false, 4));
+    harness.ends(step, lost_transfer(false, 4));
     let (step, second) = harness.next_step();
     assert_eq!(first, second);
     harness.ends(step, unread);
@@ -448,7 +451,7 @@ fn refused_restore_is_uncertain_after_full_attempt() {
             let (mut harness, _) = Harness::connected();
             let (call, ..) = harness.ready(RESTORE);
             let (step, _) = harness.step();
-            harness.ends(step, lost(fully_sent, 4));
+            harness.ends(step, lost_transfer(fully_sent, 4));
             let (step, _) = harness.next_step();
             harness.ends(step, restore_failed(*failure));
             if fully_sent {
@@ -470,7 +473,7 @@ fn changed_file_is_uncertain_after_full_attempt() {
         let (mut harness, _) = Harness::connected();
         let (call, ..) = harness.ready(RESTORE);
         let (step, _) = harness.step();
-        harness.ends(step, lost(fully_sent, 4));
+        harness.ends(step, lost_transfer(fully_sent, 4));
         let (step, _) = harness.next_step();
         harness.ends(step, ArchiveEnd::Failed("the archive changed".into()));
         harness.fails(call, kind);
@@ -485,13 +488,13 @@ fn progress_extends_retry_timeout() {
     for transferred_bytes in 1..9 {
         let (step, _) = harness.next_step();
         harness.pass(ARCHIVE_TIMEOUT);
-        harness.ends(step, lost(false, transferred_bytes));
+        harness.ends(step, lost_transfer(false, transferred_bytes));
         assert!(harness.is_waiting(call), "the transfer made progress");
     }
     let started_at = harness.now;
     while harness.is_waiting(call) {
         let (step, _) = harness.next_step();
-        harness.ends(step, lost(false, 8));
+        harness.ends(step, lost_transfer(false, 8));
         assert!(harness.now < started_at + RETRY_TIMEOUT + 2 * SEC);
         harness.pass(SEC);
     }

@@ -14,7 +14,7 @@ use crate::harness::{Harness, REQUEST_TIMEOUT};
 const ATTACH: &str = "ATTACH DOMAIN CLOCK;";
 const DETACH: &str = "DETACH DOMAIN CLOCK;";
 
-fn following() -> (Harness, ConnId) {
+fn harness_with_clock() -> (Harness, ConnId) {
     let (mut harness, conn) = Harness::connected();
     harness.follow(conn, "d", clock(7, paced()));
     (harness, conn)
@@ -151,7 +151,7 @@ fn refused_attach_fails() {
 // rule: K-1, B-11
 #[test]
 fn duplicate_attach_fails() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(ATTACH);
     if harness.is_waiting(call) {
         let (id, _) = harness.clock_attach(conn);
@@ -167,7 +167,7 @@ fn duplicate_attach_fails() {
 #[test]
 fn detach_discards_clock() {
     for answer in [clock_detached("d"), clock_not_attached("d")] {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         harness.frame(conn, clock_ticked("d", 7, 1));
         let (call, ..) = harness.execute(DETACH);
         let (id, domain) = harness.clock_detach(conn);
@@ -186,7 +186,7 @@ fn detach_discards_clock() {
 // rule: K-1
 #[test]
 fn failed_detach_keeps_clock() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
     let (id, _) = harness.clock_detach(conn);
     harness.reply(conn, id, clock_detach_failed("no"));
@@ -223,7 +223,7 @@ fn detach_cancelled_after_admission_succeeds() {
         (CancellationStage::BeforeAdmission, true),
         (CancellationStage::AfterAdmission, false),
     ] {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         let (call, ..) = harness.execute(DETACH);
         let (id, _) = harness.clock_detach(conn);
         harness.reply(conn, id, cancelled(stage));
@@ -241,20 +241,20 @@ fn detach_cancelled_after_admission_succeeds() {
 // rule: K-1, K-5
 #[test]
 fn no_reattach_during_detach() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
     harness.clock_detach(conn);
     harness.lose(conn);
     harness.suggest("S");
     let conn = harness.reconnected();
-    let mut answered = 0;
+    let mut reply_count = 0;
     for _ in 0..30 {
         for message in harness.all_sent(conn) {
             match message.request {
                 ClientRequest::SuggestRequest(_) => {}
                 // The old connection is gone, so this detach is redundant but harmless.
                 ClientRequest::DetachDomainClockRequest(_) => {
-                    answered += 1;
+                    reply_count += 1;
                     harness.reply(conn, message.request_id, clock_not_attached("d"));
                 }
                 other => panic!("{other:?}"),
@@ -262,7 +262,7 @@ fn no_reattach_during_detach() {
         }
         harness.pass(100 * MS);
     }
-    assert!(answered <= 1);
+    assert!(reply_count <= 1);
     assert!(!harness.is_waiting(call));
     harness.outcome(call);
     assert!(harness.engine.domain_clock("d").is_none());
@@ -272,7 +272,7 @@ fn no_reattach_during_detach() {
 // rule: K-1, K-5
 #[test]
 fn detach_stops_reattach_retries() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_attach_failed("not now"));
@@ -301,7 +301,7 @@ fn detach_stops_reattach_retries() {
 // rule: K-1, K-5
 #[test]
 fn detach_follows_pending_attach() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (conn, _) = reconnect(&mut harness, conn);
     let (attach, _) = harness.clock_attach(conn);
     let (call, ..) = harness.execute(DETACH);
@@ -346,7 +346,7 @@ fn unattached_domain_frames_are_ignored() {
 // rule: K-2, B-11
 #[test]
 fn tick_waits_for_its_generation() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ticked("d", 8, 4));
     harness.no_clock_event();
     assert_eq!(current_tick_id(&harness), None);
@@ -368,7 +368,7 @@ fn tick_waits_for_its_generation() {
 // rule: K-2, B-9
 #[test]
 fn no_events_after_end() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ticked("d", 7, 1));
     harness.frame(conn, clock_ended("d"));
     harness.frame(conn, clock_ticked("d", 7, 2));
@@ -389,7 +389,7 @@ fn no_events_after_end() {
 // rule: K-2, K-5
 #[test]
 fn ended_attachment_is_not_restored() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ended("d"));
     harness.clock_events();
     assert_forgotten(&mut harness, conn);
@@ -398,7 +398,7 @@ fn ended_attachment_is_not_restored() {
 // rule: K-3, B-9
 #[test]
 fn states_and_ticks_are_coalesced_to_newest() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     for id in 1..50 {
         harness.frame(conn, clock_ticked("d", 7, id));
     }
@@ -416,7 +416,7 @@ fn states_and_ticks_are_coalesced_to_newest() {
 // rule: K-3
 #[test]
 fn stale_tick_is_ignored() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ticked("d", 7, 10));
     assert_eq!(expect_tick(&harness.clock_event()), (7, 10));
     for id in [10, 9, 1] {
@@ -439,7 +439,7 @@ fn new_state_discards_older_events() {
         clock(7, DomainClockObservedState::UninstalledDomainClock),
         clock(8, DomainClockObservedState::UnpacedDomainClock),
     ] {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         harness.frame(conn, clock_ticked("d", 7, 10));
         harness.frame(conn, clock_observed("d", state.clone()));
         let read = harness.engine.domain_clock("d").unwrap();
@@ -457,7 +457,7 @@ fn new_state_discards_older_events() {
 // rule: K-3
 #[test]
 fn same_generation_state_keeps_tick() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
     harness.frame(conn, clock_observed("d", clock(7, paced())));
@@ -541,7 +541,7 @@ fn invalid_pace_is_violation() {
             utc_anchor_unix_nanos: 0,
             time_rate,
         });
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         let message = ServerMessage {
             body: ServerBody::DomainClockObserved(DomainClockObserved {
                 domain: "d".into(),
@@ -560,7 +560,7 @@ fn invalid_pace_is_violation() {
 // rule: K-5, B-9, B-11, D-5
 #[test]
 fn reconnect_reports_gap_then_state() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
     harness.frame(conn, clock_ticked("d", 7, 11));
@@ -595,7 +595,7 @@ fn reconnect_reports_gap_then_state() {
 // rule: K-5, D-5
 #[test]
 fn restores_clocks_first() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.subscription(conn, "s", 1);
     let (call, ..) = harness.execute("USE e;");
     harness.outcome(call);
@@ -604,39 +604,39 @@ fn restores_clocks_first() {
     harness.command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let mut seen = Vec::new();
+    let mut request_order = Vec::new();
     for message in harness.all_sent(conn) {
         match message.request {
             ClientRequest::AttachDomainClockRequest(attach) => {
-                seen.push(attach.domain.clone());
+                request_order.push(attach.domain.clone());
                 let reply = clock_attached(&attach.domain, clock(7, paced()));
                 harness.reply(conn, message.request_id, reply);
             }
             ClientRequest::SubscribeRequest(_) => {
-                seen.push("subscription".into());
+                request_order.push("subscription".into());
                 harness.reply(conn, message.request_id, opened("s", 2, numbers()));
             }
             ClientRequest::CommandRequest(_) => {
-                seen.push("command".into());
+                request_order.push("command".into());
                 harness.reply(conn, message.request_id, completed(&reference));
             }
             other => panic!("{other:?}"),
         }
     }
-    if seen.len() == 3 {
+    if request_order.len() == 3 {
         let (id, _) = harness.command(conn);
-        seen.push("command".into());
+        request_order.push("command".into());
         harness.reply(conn, id, completed(&reference));
     }
-    seen[..2].sort();
-    assert_eq!(seen, ["d", "e", "subscription", "command"]);
+    request_order[..2].sort();
+    assert_eq!(request_order, ["d", "e", "subscription", "command"]);
     harness.outcome(call);
 }
 
 // rule: K-5, B-9
 #[test]
 fn already_attached_keeps_attachment() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
     let (conn, reader) = reconnect(&mut harness, conn);
@@ -660,7 +660,7 @@ fn already_attached_keeps_attachment() {
 // rule: K-5
 #[test]
 fn missing_domain_ends_attachment() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_domain_not_found("d"));
@@ -676,7 +676,7 @@ fn missing_domain_ends_attachment() {
 // rule: K-5, B-9
 #[test]
 fn refused_reattach_is_reported_and_retried() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (conn, mut reader) = reconnect(&mut harness, conn);
     let mut waits = Vec::new();
     for _ in 0..6 {
@@ -732,7 +732,7 @@ impl Harness {
 // rule: K-5, T-8
 #[test]
 fn unanswered_restoration_ends_its_session() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
     harness.clock_attach(conn);
     harness.pass(REQUEST_TIMEOUT + SEC);
@@ -758,19 +758,19 @@ fn unanswered_restoration_ends_its_session() {
 }
 
 /// Redirects to `http://b:2`. Returns the new connection and the redirected command.
-fn moved(harness: &mut Harness, conn: ConnId) -> (ConnId, CallId, String) {
+fn redirect_to_b(harness: &mut Harness, conn: ConnId) -> (ConnId, CallId, String) {
     harness.redirected(conn, "http://b:2")
 }
 
 // rule: K-2, K-5, D-1
 #[test]
 fn redirect_moves_clock_without_gap() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     // A producer keeps the retired connection open.
     harness.producer(conn);
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
-    let (next, ..) = moved(&mut harness, conn);
+    let (next, ..) = redirect_to_b(&mut harness, conn);
     let (id, _) = harness.clock_attach(next);
     // The retired connection still delivers events.
     harness.frame(conn, clock_ticked("d", 7, 11));
@@ -814,10 +814,10 @@ fn change_during_redirect_is_reported() {
         clock(8, paced()),
         clock(7, DomainClockObservedState::StoppedDomainClock),
     ] {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         harness.frame(conn, clock_ticked("d", 7, 10));
         harness.clock_event();
-        let (next, ..) = moved(&mut harness, conn);
+        let (next, ..) = redirect_to_b(&mut harness, conn);
         let (id, _) = harness.clock_attach(next);
         harness.reply(next, id, clock_attached("d", state.clone()));
         let events = harness.clock_events();
@@ -834,10 +834,10 @@ fn stale_reattach_reply_is_ignored() {
         clock(8, paced()),
         clock(7, DomainClockObservedState::StoppedDomainClock),
     ] {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         harness.frame(conn, clock_ticked("d", 7, 10));
         harness.clock_event();
-        let (next, ..) = moved(&mut harness, conn);
+        let (next, ..) = redirect_to_b(&mut harness, conn);
         let (id, _) = harness.clock_attach(next);
         // This state overtakes the older reply on the other connection.
         harness.frame(conn, clock_observed("d", state.clone()));
@@ -862,7 +862,7 @@ fn stale_reattach_reply_is_ignored() {
 // rule: K-5, K-1
 #[test]
 fn redirect_during_detach_attaches_nothing() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (detach, ..) = harness.execute(DETACH);
     let (id, _) = harness.clock_detach(conn);
     let (next, _) = {
@@ -977,20 +977,23 @@ fn stopped_attach_is_recovered() {
 // rule: B-9
 #[test]
 fn clocks_of_two_domains_do_not_mix() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute("USE e;");
     harness.outcome(call);
     harness.follow(conn, "e", clock(3, paced()));
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.frame(conn, clock_ticked("e", 3, 10));
     harness.frame(conn, clock_ticked("d", 7, 11));
-    let mut seen: Vec<_> = harness
+    let mut observations: Vec<_> = harness
         .clock_events()
         .iter()
         .map(|event| (event.domain.to_string(), expect_tick(event)))
         .collect();
-    seen.sort();
-    assert_eq!(seen, [("d".to_owned(), (7, 11)), ("e".to_owned(), (3, 10))]);
+    observations.sort();
+    assert_eq!(
+        observations,
+        [("d".to_owned(), (7, 11)), ("e".to_owned(), (3, 10))]
+    );
     // A detach of the selected one leaves the other.
     let (call, ..) = harness.execute(DETACH);
     let (id, domain) = harness.clock_detach(conn);
@@ -1021,7 +1024,7 @@ fn reader_waits_without_attachments() {
 // rule: B-9, K-5
 #[test]
 fn gaps_are_coalesced() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let mut conn = conn;
     for round in 0..10 {
         harness.lose(conn);
@@ -1111,13 +1114,13 @@ fn stopped_clock_has_no_time() {
 #[test]
 fn projection_rounding() {
     let second = 1_000_000_000;
-    let fast = paced_as(second, 0, 0, 0, 4.0);
+    let fast_clock = paced_as(second, 0, 0, 0, 4.0);
     assert_eq!(
-        fast.wall_duration_until(0, second as i64),
+        fast_clock.wall_duration_until(0, second as i64),
         Ok(second / 4),
         "one second of logical time"
     );
-    assert_eq!(fast.wall_duration_until(0, 1), Ok(1));
+    assert_eq!(fast_clock.wall_duration_until(0, 1), Ok(1));
     assert_eq!(paced_as(1, 0, 0, 0, 0.3).logical_time_at(10), Ok(3));
     let even = paced_as(second, 0, 100, 50, 1.0);
     assert_eq!(even.logical_time_at(i64::MIN), Ok(100), "never before");
@@ -1157,7 +1160,7 @@ fn projection_rounding() {
     }
 }
 
-fn fits(value: i128) -> Result<i64, ProjectionError> {
+fn checked_i64(value: i128) -> Result<i64, ProjectionError> {
     i64::try_from(value).map_err(|_| ProjectionError::OutOfRange)
 }
 
@@ -1179,7 +1182,7 @@ proptest! {
         let clock = paced_as(period, skew, origin, anchor, rate);
         let elapsed = (i128::from(utc) - i128::from(anchor)).max(0);
         let passed = if rate == 1.0 { elapsed } else { ((elapsed as f64) * rate).floor() as i128 };
-        let logical = fits(i128::from(origin) + passed);
+        let logical = checked_i64(i128::from(origin) + passed);
         prop_assert_eq!(clock.logical_time_at(utc), logical);
         let Ok(logical) = logical else { return Ok(()) };
         let delta = i128::from(other) - i128::from(logical);
@@ -1199,7 +1202,7 @@ proptest! {
         let center = |index: i128| i128::from(origin) + index * i128::from(period);
         prop_assert_eq!(
             clock.admission_window(utc),
-            Ok(Some((fits(center(earliest)).unwrap(), fits(center(newest)).unwrap())))
+            Ok(Some((checked_i64(center(earliest)).unwrap(), checked_i64(center(newest)).unwrap())))
         );
         // Every kept center, one after the other.
         let admitted = (earliest..=newest).any(|index| {
@@ -1243,7 +1246,7 @@ struct Model {
     clock: DomainClockObservation,
     tick: Option<u64>,
     /// A tick of a generation that was not observed yet.
-    early: Option<(u64, u64)>,
+    early_tick: Option<(u64, u64)>,
     attached: bool,
     gap: bool,
     refused: bool,
@@ -1269,14 +1272,14 @@ impl Model {
     }
 
     fn install(&mut self, observed: DomainClockObservation) {
-        let same = self.clock.generation == observed.generation;
-        let early = self.early.take();
+        let same_generation = self.clock.generation == observed.generation;
+        let early_tick = self.early_tick.take();
         self.clock = observed;
-        if !same || !self.is_paced() {
+        if !same_generation || !self.is_paced() {
             (self.tick, self.unread) = (None, false);
         }
         self.state = true;
-        match early {
+        match early_tick {
             Some((generation, id)) if generation == self.clock.generation && self.is_paced() => {
                 (self.tick, self.unread) = (Some(id), true);
             }
@@ -1329,11 +1332,11 @@ proptest! {
     // rule: K-2, K-3, K-5, B-9, B-11
     #[test]
     fn event_queue_matches_model(steps in steps()) {
-        let (mut harness, mut conn) = following();
+        let (mut harness, mut conn) = harness_with_clock();
         let mut model = Model {
             clock: clock(7, paced()),
             tick: None,
-            early: None,
+            early_tick: None,
             attached: true,
             gap: false,
             refused: false,
@@ -1359,7 +1362,7 @@ proptest! {
                     {
                         (model.tick, model.unread) = (Some(id), true);
                     } else if generation > model.clock.generation {
-                        model.early = Some((generation, id));
+                        model.early_tick = Some((generation, id));
                     }
                 }
                 Step::Lost => {
@@ -1370,17 +1373,17 @@ proptest! {
                     if was_attached {
                         (model.gap, model.refused, model.state) = (true, false, false);
                     }
-                    (model.tick, model.unread, model.early) = (None, false, None);
+                    (model.tick, model.unread, model.early_tick) = (None, false, None);
                     model.attached = false;
                 }
                 Step::Restored { .. } | Step::AlreadyAttached | Step::Refused
                     if !model.attached => {
                     let attach = loop {
-                        let sent = harness.quiet(conn, 100 * MS);
-                        let attach = sent.iter().find(|message| {
+                        let sent_messages = harness.quiet(conn, 100 * MS);
+                        let attach = sent_messages.iter().find(|message| {
                             matches!(message.request, ClientRequest::AttachDomainClockRequest(_))
                         });
-                        for message in &sent {
+                        for message in &sent_messages {
                             if let ClientRequest::SuggestRequest(_) = message.request {
                                 harness.reply(conn, message.request_id, suggestions(&["x"]));
                             }
@@ -1424,7 +1427,7 @@ proptest! {
 // rule: D-5, K-5
 #[test]
 fn new_connection_skips_reattach_backoff() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (conn, _) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_attach_failed("not now"));
@@ -1443,10 +1446,10 @@ fn new_connection_skips_reattach_backoff() {
 // rule: K-5, B-9
 #[test]
 fn refused_attach_after_redirect_is_gap() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
-    let (next, ..) = moved(&mut harness, conn);
+    let (next, ..) = redirect_to_b(&mut harness, conn);
     let (id, _) = harness.clock_attach(next);
     harness.reply(next, id, clock_attach_failed("not now"));
     let kinds: Vec<_> = harness.clock_events().into_iter().map(|e| e.kind).collect();
@@ -1465,7 +1468,7 @@ fn refused_attach_after_redirect_is_gap() {
 // rule: K-1
 #[test]
 fn attach_waits_for_abandoned_detach() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
     let (detach, _) = harness.clock_detach(conn);
     harness.stop(call, Stop::Cancelled);
@@ -1498,14 +1501,14 @@ fn abandoned_attach_reports_state() {
 // rule: B-9, B-11, K-5
 #[test]
 fn abandoned_attach_reports_restored_state() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
-    let (own, _) = harness.clock_attach(conn);
+    let (restore_id, _) = harness.clock_attach(conn);
     let (call, ..) = harness.execute(ATTACH);
     let (attach_id, _) = harness.clock_attach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
-    harness.reply(conn, own, clock_attach_failed("not now"));
+    harness.reply(conn, restore_id, clock_attach_failed("not now"));
     assert!(matches!(
         read(&mut harness, reader).kind,
         ClockEventKind::RestorationFailed { .. }
@@ -1519,7 +1522,7 @@ fn abandoned_attach_reports_restored_state() {
 // rule: K-1, K-5, D-1
 #[test]
 fn late_attach_reply_on_retired_exchange_is_ignored() {
-    for late in [
+    for late_reply in [
         clock_attached("d", clock(9, paced())),
         clock_already_attached("d"),
         clock_domain_not_found("d"),
@@ -1527,10 +1530,10 @@ fn late_attach_reply_on_retired_exchange_is_ignored() {
         rejected(RequestRejection::ServerBusy),
         cancelled(CancellationStage::AfterAdmission),
     ] {
-        let (mut harness, first) = following();
+        let (mut harness, first) = harness_with_clock();
         harness.frame(first, clock_ticked("d", 7, 10));
         harness.clock_event();
-        let (second, call, reference) = moved(&mut harness, first);
+        let (second, call, reference) = redirect_to_b(&mut harness, first);
         let (left, _) = harness.clock_attach(second);
         // The command is redirected once more, ahead of that answer.
         let (id, _) = harness.command(second);
@@ -1539,19 +1542,27 @@ fn late_attach_reply_on_retired_exchange_is_ignored() {
         let (third, _) = harness.opened();
         harness.greet(third);
         let (attach, _) = harness.clock_attach(third);
-        harness.reply(second, left, late.clone());
+        harness.reply(second, left, late_reply.clone());
         harness.frame(second, clock_observed("d", clock(9, paced())));
         harness.frame(second, clock_ticked("d", 9, 50));
         harness.frame(second, clock_ended("d"));
         harness.no_clock_event();
         // The first session holds it until the third one does.
         harness.frame(first, clock_ticked("d", 7, 11));
-        assert_eq!(expect_tick(&harness.clock_event()), (7, 11), "{late:?}");
+        assert_eq!(
+            expect_tick(&harness.clock_event()),
+            (7, 11),
+            "{late_reply:?}"
+        );
         harness.reply(third, attach, clock_attached("d", clock(7, paced())));
-        assert_eq!(current_tick_id(&harness), Some(11), "{late:?}");
+        assert_eq!(current_tick_id(&harness), Some(11), "{late_reply:?}");
         harness.no_clock_event();
         harness.frame(third, clock_ticked("d", 7, 12));
-        assert_eq!(expect_tick(&harness.clock_event()), (7, 12), "{late:?}");
+        assert_eq!(
+            expect_tick(&harness.clock_event()),
+            (7, 12),
+            "{late_reply:?}"
+        );
         assert!(harness.is_reset(first) && harness.is_reset(second));
         harness.pass(5 * SEC);
         harness.complete(third, call, &reference);
@@ -1568,7 +1579,7 @@ fn detach_waits_for_attach_on_retired_exchange() {
         let (attach_id, _) = harness.clock_attach(conn);
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
-        let (next, call, reference) = moved(&mut harness, conn);
+        let (next, call, reference) = redirect_to_b(&mut harness, conn);
         harness.complete(next, call, &reference);
         let (detach, ..) = harness.execute(DETACH);
         harness.pass(SEC);
@@ -1577,9 +1588,9 @@ fn detach_waits_for_attach_on_retired_exchange() {
         if attached {
             harness.reply(conn, attach_id, clock_attached("d", clock(7, paced())));
             // The reattach precedes the detach.
-            let (moving, _) = harness.clock_attach(next);
+            let (reattach_id, _) = harness.clock_attach(next);
             let (id, _) = harness.clock_detach(next);
-            harness.reply(next, moving, clock_attached("d", clock(7, paced())));
+            harness.reply(next, reattach_id, clock_attached("d", clock(7, paced())));
             harness.reply(next, id, clock_detached("d"));
             assert_eq!(harness.outcome(detach).disposition, Disposition::Completed);
         } else {
@@ -1603,12 +1614,12 @@ fn detach_waits_for_attach_on_retired_exchange() {
 #[test]
 fn attach_waits_for_detach_on_retired_exchange() {
     for reconnect in [ATTACH, DETACH] {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         let (call, ..) = harness.execute(DETACH);
         let (detach, _) = harness.clock_detach(conn);
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
-        let (next, call, reference) = moved(&mut harness, conn);
+        let (next, call, reference) = redirect_to_b(&mut harness, conn);
         harness.complete(next, call, &reference);
         let (call, ..) = harness.execute(reconnect);
         harness.pass(SEC);
@@ -1639,12 +1650,12 @@ fn attach_waits_for_detach_on_retired_exchange() {
 // rule: K-1, D-1
 #[test]
 fn other_domain_does_not_wait_for_retired_exchange() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
     harness.clock_detach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
-    let (next, call, reference) = moved(&mut harness, conn);
+    let (next, call, reference) = redirect_to_b(&mut harness, conn);
     harness.complete(next, call, &reference);
     let (call, ..) = harness.execute("USE e;");
     harness.outcome(call);
@@ -1668,11 +1679,11 @@ fn next(harness: &mut Harness, clock_in_state: ClockId) -> Option<CallResult> {
 // rule: K-3, B-9
 #[test]
 fn dedicated_reader_is_exclusive() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     harness.execute("USE e;");
     harness.follow(conn, "e", clock(3, paced()));
     assert!(harness.engine.add_clock_reader("nowhere").is_none());
-    let own = harness.engine.add_clock_reader("d").unwrap();
+    let own_reader = harness.engine.add_clock_reader("d").unwrap();
     for tick in 1..=3 {
         harness.frame(conn, clock_ticked("d", 7, tick));
         harness.frame(conn, clock_ticked("e", 3, tick));
@@ -1680,12 +1691,14 @@ fn dedicated_reader_is_exclusive() {
     let others = harness.clock_events();
     assert_eq!(others.len(), 1, "{others:?}");
     assert_eq!((&*others[0].domain, expect_tick(&others[0])), ("e", (3, 3)));
-    let newest = next(&mut harness, own);
+    let newest = next(&mut harness, own_reader);
     assert!(matches!(newest, Some(CallResult::ClockEvent(event)) if expect_tick(&event) == (7, 3)));
-    assert!(next(&mut harness, own).is_none());
+    assert!(next(&mut harness, own_reader).is_none());
     // After the release, events go to session-wide readers.
     harness.frame(conn, clock_ticked("d", 7, 4));
-    harness.engine.remove_clock_reader(harness.time(), own);
+    harness
+        .engine
+        .remove_clock_reader(harness.time(), own_reader);
     assert_eq!(expect_tick(&harness.clock_event()), (7, 4));
 }
 
@@ -1693,8 +1706,8 @@ fn dedicated_reader_is_exclusive() {
 #[test]
 fn reader_ends_with_attachment() {
     for detached in [false, true] {
-        let (mut harness, conn) = following();
-        let own = harness.engine.add_clock_reader("d").unwrap();
+        let (mut harness, conn) = harness_with_clock();
+        let own_reader = harness.engine.add_clock_reader("d").unwrap();
         harness.frame(conn, clock_ticked("d", 7, 1));
         if detached {
             let (detach, ..) = harness.execute(DETACH);
@@ -1703,7 +1716,7 @@ fn reader_ends_with_attachment() {
             harness.outcome(detach);
         } else {
             harness.frame(conn, clock_ended("d"));
-            let end = next(&mut harness, own);
+            let end = next(&mut harness, own_reader);
             assert!(
                 matches!(&end, Some(CallResult::ClockEvent(event))
                     if matches!(event.kind, ClockEventKind::Ended(_))),
@@ -1711,14 +1724,14 @@ fn reader_ends_with_attachment() {
             );
         }
         assert!(matches!(
-            next(&mut harness, own),
+            next(&mut harness, own_reader),
             Some(CallResult::EndOfStream)
         ));
         // A new attachment has a new id.
         harness.follow(conn, "d", clock(8, paced()));
         harness.frame(conn, clock_ticked("d", 8, 1));
         assert!(matches!(
-            next(&mut harness, own),
+            next(&mut harness, own_reader),
             Some(CallResult::EndOfStream)
         ));
         assert_eq!(expect_tick(&harness.clock_event()), (8, 1));
@@ -1744,7 +1757,7 @@ fn time_reached(harness: &mut Harness, sleeper: CallId) -> bool {
 // rule: B-11
 #[test]
 fn sleep_ends_at_target() {
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let sleeper = sleep(&mut harness, 5 * SEC);
     harness.pass(5 * SEC - MS);
     // Ticks and the same clock again change nothing.
@@ -1771,12 +1784,12 @@ fn sleep_ends_when_clock_changes() {
         clock_ended("d"),
     ];
     for frame in frames {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         let sleeper = sleep(&mut harness, 60 * SEC);
         harness.frame(conn, frame);
         assert!(!time_reached(&mut harness, sleeper));
     }
-    let (mut harness, conn) = following();
+    let (mut harness, conn) = harness_with_clock();
     let sleeper = sleep(&mut harness, 60 * SEC);
     harness.lose(conn);
     assert!(!time_reached(&mut harness, sleeper));
@@ -1786,7 +1799,7 @@ fn sleep_ends_when_clock_changes() {
 #[test]
 fn sleep_waits_for_lost_clock() {
     for generation in [7, 8] {
-        let (mut harness, conn) = following();
+        let (mut harness, conn) = harness_with_clock();
         harness.lose(conn);
         let sleeper = sleep(&mut harness, 0);
         assert!(harness.is_waiting(sleeper));

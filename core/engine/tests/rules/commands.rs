@@ -14,7 +14,7 @@ const CREATE: &str = "CREATE SCHEMA a (b I64);";
 #[test]
 fn reference_is_uuid_v7_of_prepare_time() {
     let (mut harness, conn) = Harness::connected();
-    let mut seen = Vec::new();
+    let mut seen_references = Vec::new();
     for _ in 0..5 {
         harness.pass(7 * MS);
         let millis = EPOCH + harness.now / MS;
@@ -26,8 +26,8 @@ fn reference_is_uuid_v7_of_prepare_time() {
         assert_eq!(command.execution_reference, reference);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
-        assert!(!seen.contains(&reference));
-        seen.push(reference);
+        assert!(!seen_references.contains(&reference));
+        seen_references.push(reference);
     }
 }
 
@@ -46,8 +46,8 @@ fn lost_command_is_retried_unchanged() {
         harness.lose(conn);
         assert!(harness.is_waiting(call));
         conn = harness.reconnected();
-        let (_, again) = harness.command(conn);
-        assert_eq!(again, first);
+        let (_, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, first);
         harness.sends_nothing(conn);
     }
     harness.lose(conn);
@@ -88,8 +88,8 @@ fn wrong_reference_is_violation() {
     harness.fails(suggest, ErrorKind::Protocol);
     assert!(harness.is_waiting(call), "a violation ends no execute");
     let conn = harness.reconnected();
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, command);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, command);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
 }
@@ -156,8 +156,8 @@ fn terminal_dispositions_are_not_retried() {
         assert!(!outcome.decided_locally);
         harness.pass(60 * SEC);
         harness.sends_nothing(conn);
-        let again = harness.call(Call::Execute(execution));
-        assert_eq!(harness.outcome(again), outcome);
+        let retry = harness.call(Call::Execute(execution));
+        assert_eq!(harness.outcome(retry), outcome);
         harness.sends_nothing(conn);
     }
 }
@@ -247,13 +247,13 @@ fn reports_each_statement() {
     harness.reply(conn, id, body);
     let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Failed);
-    let reported: Vec<_> = outcome
+    let statement_results: Vec<_> = outcome
         .statements
         .iter()
         .map(|s| (s.disposition, s.already_existed, &*s.message))
         .collect();
     assert_eq!(
-        reported,
+        statement_results,
         [
             (Disposition::Completed, true, "first"),
             (Disposition::Failed, false, "second")
@@ -265,7 +265,7 @@ fn reports_each_statement() {
 // rule: E-8
 #[test]
 fn recovered_outcome_is_reported() {
-    let mut reported = Vec::new();
+    let mut reports = Vec::new();
     for origin in [OutcomeOrigin::Executed, OutcomeOrigin::Recovered] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
@@ -282,9 +282,9 @@ fn recovered_outcome_is_reported() {
         );
         let outcome = harness.outcome(call);
         assert_eq!(outcome.origin, Some(origin));
-        reported.push((outcome.disposition, outcome.message.clone()));
+        reports.push((outcome.disposition, outcome.message.clone()));
     }
-    assert_eq!(reported[0], reported[1]);
+    assert_eq!(reports[0], reports[1]);
 }
 
 // rule: D-4, N-3, N-4
@@ -305,12 +305,12 @@ fn deadline_after_send_is_uncertain() {
     }
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert_eq!(error.reference.as_deref(), Some(&*reference));
-    let again = harness.call(Call::Execute(execution));
+    let retry = harness.call(Call::Execute(execution));
     let conn = harness.reconnected();
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, completed(&reference));
-    harness.outcome(again);
+    harness.outcome(retry);
 }
 
 // rule: D-4
@@ -418,14 +418,14 @@ fn domain_is_fixed_at_prepare() {
         command.domain
     };
     assert_eq!(run(&mut harness, CREATE), None);
-    let (early, reference) = harness.prepare(CREATE);
+    let (early_execution, reference) = harness.prepare(CREATE);
     let (call, ..) = harness.execute("USE orders;");
     let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Completed);
     assert!(outcome.decided_locally);
     harness.sends_nothing(conn);
     assert_eq!(run(&mut harness, CREATE).as_deref(), Some("orders"));
-    let call = harness.call(Call::Execute(early));
+    let call = harness.call(Call::Execute(early_execution));
     let (id, command) = harness.command(conn);
     assert_eq!(command.domain, None, "prepared before");
     harness.reply(conn, id, completed(&reference));
@@ -532,15 +532,15 @@ fn released_execution_may_still_be_running() {
 // rule: E-3, D-4
 #[test]
 fn outcome_wins_over_deadline() {
-    for behind in [false, true] {
+    for has_second_call in [false, true] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
         let (id, _) = harness.command(conn);
-        let again = behind.then(|| harness.call(Call::Execute(execution)));
+        let second_call = has_second_call.then(|| harness.call(Call::Execute(execution)));
         // Simulate a suspended process.
         harness.now += RETRY_TIMEOUT;
         harness.reply(conn, id, completed(&reference));
-        for call in [Some(call), again].into_iter().flatten() {
+        for call in [Some(call), second_call].into_iter().flatten() {
             assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
         }
     }

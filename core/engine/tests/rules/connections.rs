@@ -9,7 +9,7 @@ use crate::harness::{Harness, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
-fn refused() -> Cause {
+fn connection_refused() -> Cause {
     Cause::Unreachable("connection refused".into())
 }
 
@@ -27,9 +27,9 @@ fn connecting_tries_each_seed_once_in_order() {
     let call = harness.call(Call::Connect);
     for origin in ["http://a:1", "http://b:2", "http://c:3"] {
         assert!(harness.is_waiting(call));
-        let (conn, asked) = harness.opened();
-        assert_eq!(asked, origin);
-        harness.close(conn, refused());
+        let (conn, dialed_origin) = harness.opened();
+        assert_eq!(dialed_origin, origin);
+        harness.close(conn, connection_refused());
     }
     let error = harness.fails(call, ErrorKind::Connect);
     assert!(error.message.contains("connection refused"), "{error}");
@@ -75,7 +75,7 @@ fn connect_timeout_names_pending_server() {
     let call = harness.call(Call::Connect);
     let (first, _) = harness.opened();
     harness.pass(3 * SEC);
-    harness.close(first, refused());
+    harness.close(first, connection_refused());
     let mut last = String::new();
     while harness.is_waiting(call) {
         if harness.will_open() {
@@ -83,14 +83,14 @@ fn connect_timeout_names_pending_server() {
         }
         harness.pass(SEC);
     }
-    let reported = harness.fails(call, ErrorKind::Connect).message;
+    let error_message = harness.fails(call, ErrorKind::Connect).message;
     assert!(
-        reported.contains("http://a:1: cannot be reached"),
-        "{reported}"
+        error_message.contains("http://a:1: cannot be reached"),
+        "{error_message}"
     );
     assert!(
-        reported.ends_with(&format!("{last}: no answer yet")),
-        "{reported}"
+        error_message.ends_with(&format!("{last}: no answer yet")),
+        "{error_message}"
     );
 }
 
@@ -170,14 +170,14 @@ fn unavailable_server_is_retried() {
 #[test]
 fn refused_credentials_on_reconnect_close_session() {
     let (mut harness, conn) = Harness::connected();
-    let (sent, _, reference) = harness.execute(CREATE);
+    let (sent_call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
     let (unsent, ..) = harness.execute("CREATE SCHEMA b (b I64);");
     let reader = harness.call(Call::NextEvent);
     harness.lose(conn);
     let (conn, _) = harness.reopened();
     harness.close(conn, status(16));
-    let error = harness.fails(sent, ErrorKind::Uncertain);
+    let error = harness.fails(sent_call, ErrorKind::Uncertain);
     assert_eq!(error.reference, Some(reference));
     harness.fails(unsent, ErrorKind::Connect);
     harness.fails(reader, ErrorKind::Closed);
@@ -216,11 +216,11 @@ fn malformed_requests_are_not_resent() {
             harness.reply(conn, message.request_id, domain_list(&[]));
         }
         // Its host may still ask for its outcome.
-        let again = harness.call(Call::Execute(execution));
-        let (id, same) = harness.command(conn);
-        assert_eq!(same, command);
+        let retry = harness.call(Call::Execute(execution));
+        let (id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
-        harness.outcome(again);
+        harness.outcome(retry);
     }
 }
 
@@ -237,13 +237,16 @@ fn malformed_restoration_is_reported() {
         assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
         let conn = harness.reconnected();
         harness.close(conn, status(code));
-        let reported = harness.event().kind;
+        let event_kind = harness.event().kind;
         assert!(
-            matches!(reported, EventKind::RestorationFailed { .. }),
-            "{reported:?}"
+            matches!(event_kind, EventKind::RestorationFailed { .. }),
+            "{event_kind:?}"
         );
-        let reported = harness.clock_event().kind;
-        assert!(matches!(reported, ClockEventKind::RestorationFailed { .. }));
+        let event_kind = harness.clock_event().kind;
+        assert!(matches!(
+            event_kind,
+            ClockEventKind::RestorationFailed { .. }
+        ));
     }
 }
 
@@ -281,8 +284,8 @@ fn other_close_causes_reconnect() {
         harness.close(conn, cause.clone());
         assert!(harness.is_waiting(call), "{cause:?}");
         let conn = harness.reconnected();
-        let (id, same) = harness.command(conn);
-        assert_eq!(same, command);
+        let (id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
     }
@@ -302,8 +305,8 @@ fn redirect_is_followed_and_command_repeated() {
     let (leader, origin) = harness.opened();
     assert_eq!(origin, "http://b:2");
     harness.greet(leader);
-    let (id, same) = harness.command(leader);
-    assert_eq!(same, command);
+    let (id, resent_request) = harness.command(leader);
+    assert_eq!(resent_request, command);
     harness.reply(leader, id, completed(&reference));
     harness.outcome(call);
     harness.pass(SEC);
@@ -341,11 +344,14 @@ fn redirect_moves_subscriptions_before_command() {
     harness.frame(conn, rows("s", 1, 9, 5..6));
     let events = harness.events();
     for name in ["s", "t"] {
-        let reported: Vec<_> = events.iter().filter(|event| &*event.name == name).collect();
-        assert_eq!(reported.len(), 2, "{reported:?}");
-        assert!(matches!(reported[0].kind, EventKind::Interrupted { .. }));
-        assert!(matches!(reported[1].kind, EventKind::Rows(_)));
-        assert!(reported[1].generation >= 7);
+        let reported_events: Vec<_> = events.iter().filter(|event| &*event.name == name).collect();
+        assert_eq!(reported_events.len(), 2, "{reported_events:?}");
+        assert!(matches!(
+            reported_events[0].kind,
+            EventKind::Interrupted { .. }
+        ));
+        assert!(matches!(reported_events[1].kind, EventKind::Rows(_)));
+        assert!(reported_events[1].generation >= 7);
     }
 }
 
@@ -434,11 +440,11 @@ fn invalid_redirects_are_rate_limited() {
         let (call, _, reference) = harness.execute(CREATE);
         let start = harness.now;
         let mut conn = conn;
-        let mut asked = 0;
+        let mut request_count = 0;
         while harness.now < start + 10 * SEC {
             for message in harness.all_sent(conn) {
                 if matches!(message.request, ClientRequest::CommandRequest(_)) {
-                    asked += 1;
+                    request_count += 1;
                     harness.reply(
                         conn,
                         message.request_id,
@@ -455,7 +461,10 @@ fn invalid_redirects_are_rate_limited() {
             harness.pass(MS);
         }
         assert!(harness.is_waiting(call), "{target}");
-        assert!((2..=60).contains(&asked), "{asked} times for {target:?}");
+        assert!(
+            (2..=60).contains(&request_count),
+            "{request_count} times for {target:?}"
+        );
     }
 }
 
@@ -466,7 +475,7 @@ fn redirect_loop_is_rate_limited() {
     let (call, _, reference) = harness.execute(CREATE);
     let start = harness.now;
     let mut conns = vec![(first, "http://a:1".to_owned())];
-    let mut asked = 0;
+    let mut request_count = 0;
     while harness.now < start + 10 * SEC {
         for (conn, origin) in conns.clone() {
             let other = if origin == "http://a:1" {
@@ -476,7 +485,7 @@ fn redirect_loop_is_rate_limited() {
             };
             for message in harness.all_sent(conn) {
                 if matches!(message.request, ClientRequest::CommandRequest(_)) {
-                    asked += 1;
+                    request_count += 1;
                     harness.reply(
                         conn,
                         message.request_id,
@@ -493,34 +502,41 @@ fn redirect_loop_is_rate_limited() {
         harness.pass(MS);
     }
     assert!(harness.is_waiting(call));
-    assert!((2..=80).contains(&asked), "{asked} times in ten seconds");
+    assert!(
+        (2..=80).contains(&request_count),
+        "{request_count} times in ten seconds"
+    );
 }
 
 // rule: T-2, D-2
 #[test]
 fn invalid_leader_address_is_reported() {
-    let long = format!("http://{}", "x".repeat(100_000));
-    for (named, reported) in [
+    let long_text = format!("http://{}", "x".repeat(100_000));
+    for (leader_uri, expected_text) in [
         (
             Some("http://b:2"),
             "https cannot be redirected to http://b:2",
         ),
         (Some("nonsense"), "must begin with http:// or https://"),
         (Some("https://ada:secret@b:2"), "user information"),
-        (Some(long.as_str()), "is not a valid host name"),
+        (Some(long_text.as_str()), "is not a valid host name"),
         (None, "has no address"),
     ] {
         let mut harness = Harness::new(&["https://a:1"]);
         let conn = harness.connect();
         let (call, _, reference) = harness.execute(CREATE);
         while harness.is_waiting(call) {
-            if let Some(asked) = harness.quiet(conn, SEC).first() {
-                let id = asked.request_id;
-                harness.reply(conn, id, redirect(&reference, Some(endpoints("b", named))));
+            if let Some(probe) = harness.quiet(conn, SEC).first() {
+                let id = probe.request_id;
+                harness.reply(
+                    conn,
+                    id,
+                    redirect(&reference, Some(endpoints("b", leader_uri))),
+                );
             }
         }
         let error = harness.fails(call, ErrorKind::Uncertain);
-        assert!(error.message.contains(reported), "{error}");
+        assert!(error.message.contains(expected_text), "{error}");
         assert!(!error.message.contains("secret") && error.message.len() < 1000);
     }
 }
@@ -537,8 +553,8 @@ fn unreachable_leader_is_reported() {
     let (next, _) = harness.opened();
     harness.close(next, Cause::Lost("port closed".to_owned()));
     // The second attempt gets no reply before the deadline.
-    let asked = harness.quiet(conn, 2 * SEC);
-    harness.reply(conn, asked[0].request_id, redirect(&reference, leader()));
+    let probes = harness.quiet(conn, 2 * SEC);
+    harness.reply(conn, probes[0].request_id, redirect(&reference, leader()));
     harness.pass(8 * SEC);
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert!(
@@ -582,7 +598,7 @@ fn https_is_never_downgraded() {
     for _ in 0..12 {
         let (conn, origin) = harness.reopened();
         assert!(origin.starts_with("https://"), "{origin}");
-        harness.close(conn, refused());
+        harness.close(conn, connection_refused());
         if !harness.is_waiting(call) {
             break;
         }
@@ -600,14 +616,17 @@ fn lost_session_tries_seeds_and_learned_endpoints() {
     let (call, ..) = harness.execute(CREATE);
     harness.command(conn);
     harness.lose(conn);
-    let mut tried = Vec::new();
+    let mut dialed_origins = Vec::new();
     for _ in 0..9 {
         let (conn, origin) = harness.reopened();
-        tried.push(origin);
-        harness.close(conn, refused());
+        dialed_origins.push(origin);
+        harness.close(conn, connection_refused());
     }
     for origin in ["http://a:1", "http://b:2", "http://learned:3"] {
-        assert!(tried.contains(&origin.to_owned()), "{tried:?}");
+        assert!(
+            dialed_origins.contains(&origin.to_owned()),
+            "{dialed_origins:?}"
+        );
     }
     assert!(harness.is_waiting(call));
 }
@@ -624,15 +643,15 @@ fn learned_endpoints_are_bounded() {
     harness.execute(CREATE);
     harness.command(conn);
     harness.lose(conn);
-    let mut tried = std::collections::BTreeSet::new();
+    let mut dialed_origins = std::collections::BTreeSet::new();
     let start = harness.now;
-    while harness.now < start + 30 * SEC && tried.len() < 100 {
+    while harness.now < start + 30 * SEC && dialed_origins.len() < 100 {
         let (conn, origin) = harness.reopened();
-        tried.insert(origin);
-        harness.close(conn, refused());
+        dialed_origins.insert(origin);
+        harness.close(conn, connection_refused());
     }
-    assert!(tried.len() <= 34, "{}", tried.len());
-    assert!(tried.contains("http://a:1"));
+    assert!(dialed_origins.len() <= 34, "{}", dialed_origins.len());
+    assert!(dialed_origins.contains("http://a:1"));
 }
 
 // rule: D-2
@@ -647,7 +666,7 @@ fn reconnect_backoff_grows_to_one_second() {
     for _ in 0..20 {
         let (conn, _) = harness.reopened();
         at.push(harness.now);
-        harness.close(conn, refused());
+        harness.close(conn, connection_refused());
     }
     let waits: Vec<_> = at.windows(2).map(|pair| pair[1] - pair[0]).collect();
     let last = *waits.last().unwrap();
@@ -677,8 +696,8 @@ fn new_session_opens_subscriptions_before_commands() {
     assert_eq!(a.1.domain, "d");
     harness.reply(conn, a.0, opened("s", 5, numbers()));
     harness.reply(conn, b.0, not_opened("the relay is not ready"));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
 }
@@ -767,8 +786,8 @@ fn shutdown_ends_everything() {
         harness.fails(call, ErrorKind::Closed);
     }
     assert!(harness.is_reset(conn));
-    let late = harness.suggest("T");
-    harness.fails(late, ErrorKind::Closed);
+    let late_call = harness.suggest("T");
+    harness.fails(late_call, ErrorKind::Closed);
     harness.frame(conn, notice("late"));
     harness.pass(300 * SEC);
     harness.opens_nothing();

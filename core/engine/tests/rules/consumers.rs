@@ -17,7 +17,7 @@ fn consuming() -> (Harness, ConnId, EndpointId, u64) {
 }
 
 /// Consumes the interruption and reads again. Returns the new connection and its restore request.
-fn restoring(
+fn start_restore(
     harness: &mut Harness,
     conn: ConnId,
     consumer: EndpointId,
@@ -56,22 +56,22 @@ fn closes(messages: &[ClientMessage], wire: u64) -> usize {
 #[test]
 fn open_request_fields() {
     let (mut harness, conn) = Harness::connected();
-    let mut wanted = Harness::wanted("orders");
-    wanted.fields[0].sensitive = true;
-    let call = harness.call(Call::Open(Role::Consumer, wanted.clone()));
+    let mut open_request = Harness::open_request("orders");
+    open_request.fields[0].sensitive = true;
+    let call = harness.call(Call::Open(Role::Consumer, open_request.clone()));
     let (wire, open) = harness.open_emitter(conn);
     assert_eq!((&*open.domain, &*open.emitter), ("d", "orders"));
-    assert_eq!(open.expected_fields, wanted.fields);
-    assert_eq!(open.max_outstanding_batches, wanted.batches);
-    assert_eq!(open.max_outstanding_bytes, wanted.bytes);
+    assert_eq!(open.expected_fields, open_request.fields);
+    assert_eq!(open.max_outstanding_batches, open_request.batches);
+    assert_eq!(open.max_outstanding_bytes, open_request.bytes);
     let mut opened = emitter("d", "orders");
-    opened.fields = wanted.fields.clone();
+    opened.fields = open_request.fields.clone();
     opened.window = ConsumerWindow::SequentialConsumerWindow;
     harness.reply(conn, wire, consumer_opened(opened.clone()));
     let Ok(CallResult::Endpoint(id, contract)) = harness.result(call) else {
         panic!()
     };
-    assert_eq!(contract.schema.fields, wanted.fields);
+    assert_eq!(contract.schema.fields, open_request.fields);
     assert_eq!(contract.digest, opened.contract.bytes);
     assert_eq!(contract.window, None);
     assert_eq!(
@@ -152,10 +152,10 @@ fn abandoned_open_is_released() {
     let (wire, _) = harness.open_emitter(conn);
     harness.stop(call, Stop::Deadline);
     harness.fails(call, ErrorKind::Deadline);
-    let mut sent = harness.all_sent(conn);
+    let mut sent_messages = harness.all_sent(conn);
     harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
-    sent.extend(harness.all_sent(conn));
-    assert_eq!(closes(&sent, wire), 1, "{sent:?}");
+    sent_messages.extend(harness.all_sent(conn));
+    assert_eq!(closes(&sent_messages, wire), 1, "{sent_messages:?}");
 }
 
 // rule: EC-2
@@ -164,7 +164,7 @@ fn parked_read_does_not_block_requests() {
     let (mut harness, conn, consumer, wire) = consuming();
     let (producer, _) = harness.producer(conn);
     harness.follow(conn, "d", clock(7, paced()));
-    let earlier = harness.deliver(conn, consumer, 1, 1);
+    let earlier_delivery = harness.deliver(conn, consumer, 1, 1);
     let call = harness.call(Call::NextDelivery(consumer));
     let (read, of) = harness.read(conn);
     assert_eq!(of, wire);
@@ -174,7 +174,7 @@ fn parked_read_does_not_block_requests() {
     harness.rejoin(producer, submission);
     harness.frame(conn, clock_ticked("d", 7, 1));
     harness.clock_event();
-    let settle = harness.settle(&earlier, Decision::Ack);
+    let settle = harness.settle(&earlier_delivery, Decision::Ack);
     let (id, _) = harness.settlement(conn);
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     assert_eq!(harness.settled(settle), Settlement::Confirmed);
@@ -345,12 +345,12 @@ fn ended_attachment_is_reopened() {
     harness.fails(settle, ErrorKind::Rejected);
     let call = harness.call(Call::NextDelivery(consumer));
     harness.pass(5 * SEC);
-    let (again, open) = harness.open_emitter(conn);
-    assert_ne!(again, wire);
+    let (reopen_id, open) = harness.open_emitter(conn);
+    assert_ne!(reopen_id, wire);
     assert_eq!(open.emitter, "e");
-    harness.reply(conn, again, consumer_opened(emitter("d", "e")));
+    harness.reply(conn, reopen_id, consumer_opened(emitter("d", "e")));
     let (read, of) = harness.read(conn);
-    assert_eq!(of, again);
+    assert_eq!(of, reopen_id);
     harness.reply(conn, read, delivery(1, 2));
     assert_eq!(harness.delivery(call).identity, sixteen(1));
     assert!(!harness.is_reset(conn));
@@ -381,7 +381,7 @@ fn settlement_carries_decision() {
         (EmitterSettlement::InvalidReason, Settlement::InvalidReason),
         (EmitterSettlement::ConsumerEnded, Settlement::ConsumerEnded),
     ];
-    for (decision, sent, reason) in decisions {
+    for (decision, wire_decision, reason) in decisions {
         for (answer, expected) in answers {
             let (mut harness, conn, consumer, wire) = consuming();
             let delivery = harness.deliver(conn, consumer, 1, 77);
@@ -389,7 +389,7 @@ fn settlement_carries_decision() {
             let (id, settle) = harness.settlement(conn);
             assert_eq!(settle.consumer, wire);
             assert_eq!(settle.reference, sixteen(77));
-            assert_eq!((settle.decision, &*settle.reason), (sent, reason));
+            assert_eq!((settle.decision, &*settle.reason), (wire_decision, reason));
             harness.pass(SEC);
             assert!(harness.is_waiting(call), "nothing is confirmed yet");
             harness.reply(conn, id, settled(answer));
@@ -418,7 +418,7 @@ fn stopped_settlement_may_be_repeated() {
     let (first, _) = harness.settlement(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
-    let again = harness.settle(&delivery, Decision::Ack);
+    let second_settle = harness.settle(&delivery, Decision::Ack);
     harness.reply(conn, first, settled(EmitterSettlement::Confirmed));
     for message in harness.all_sent(conn) {
         let answer = match message.request {
@@ -428,7 +428,7 @@ fn stopped_settlement_may_be_repeated() {
         };
         harness.reply(conn, message.request_id, answer);
     }
-    assert_eq!(harness.settled(again), Settlement::Confirmed);
+    assert_eq!(harness.settled(second_settle), Settlement::Confirmed);
 }
 
 // rule: EC-5
@@ -441,16 +441,16 @@ fn redelivery_has_new_reference() {
         (first.identity, &first.batch),
         (second.identity, &second.batch)
     );
-    let stale = harness.settle(&first, Decision::Ack);
+    let stale_settle = harness.settle(&first, Decision::Ack);
     let (id, settle) = harness.settlement(conn);
     assert_eq!(settle.reference, sixteen(1));
     harness.reply(conn, id, settled(EmitterSettlement::StaleReference));
-    assert_eq!(harness.settled(stale), Settlement::StaleReference);
-    let fresh = harness.settle(&second, Decision::Ack);
+    assert_eq!(harness.settled(stale_settle), Settlement::StaleReference);
+    let fresh_settle = harness.settle(&second, Decision::Ack);
     let (id, settle) = harness.settlement(conn);
     assert_eq!(settle.reference, sixteen(2));
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
-    assert_eq!(harness.settled(fresh), Settlement::Confirmed);
+    assert_eq!(harness.settled(fresh_settle), Settlement::Confirmed);
 }
 
 // rule: EC-5, EC-6, B-16
@@ -503,7 +503,7 @@ fn buffered_delivery_is_dropped_on_loss() {
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, read, delivery(1, 1));
-    let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+    let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
     harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
     assert!(harness.is_waiting(call));
     let (read, _) = harness.read(conn);
@@ -539,7 +539,7 @@ fn every_loss_is_reported() {
     let (mut harness, conn, consumer, _) = consuming();
     let mut conn = conn;
     for round in 0..4 {
-        let (next, call, wire, _) = restoring(&mut harness, conn, consumer);
+        let (next, call, wire, _) = start_restore(&mut harness, conn, consumer);
         conn = next;
         if round == 2 {
             // A loss during restoration is a gap too.
@@ -597,14 +597,18 @@ fn changed_endpoint_requires_reopen() {
     ];
     for (change, reason) in changes {
         let (mut harness, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+        let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
         let mut opened = emitter("d", "e");
         change(&mut opened);
         harness.reply(conn, wire, consumer_opened(opened));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, consumer, reason);
-        let sent = harness.quiet(conn, 0);
-        assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
+        let sent_messages = harness.quiet(conn, 0);
+        assert_eq!(
+            (closes(&sent_messages, wire), sent_messages.len()),
+            (1, 1),
+            "{sent_messages:?}"
+        );
     }
 }
 
@@ -632,14 +636,14 @@ fn refused_restoration_is_final_or_retried() {
     ];
     for (refusal, reason) in last {
         let (mut harness, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+        let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
         harness.reply(conn, wire, consumer_refused(refusal));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, consumer, reason);
         assert_eq!(harness.quiet(conn, 10 * SEC), []);
     }
     let (mut harness, conn, consumer, _) = consuming();
-    let (conn, call, mut wire, _) = restoring(&mut harness, conn, consumer);
+    let (conn, call, mut wire, _) = start_restore(&mut harness, conn, consumer);
     let mut waits = Vec::new();
     for _ in 0..5 {
         harness.reply(
@@ -676,14 +680,18 @@ fn close_waits_for_reply_and_fails_readers() {
         let waiting = harness.call(Call::NextDelivery(consumer));
         let (read, _) = harness.read(conn);
         let close = harness.call(Call::Close(consumer));
-        let sent = harness.all_sent(conn);
-        assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
+        let sent_messages = harness.all_sent(conn);
+        assert_eq!(
+            (closes(&sent_messages, wire), sent_messages.len()),
+            (1, 1),
+            "{sent_messages:?}"
+        );
         assert!(harness.is_waiting(close));
-        let late = harness.call(Call::NextDelivery(consumer));
-        harness.fails(late, ErrorKind::Closed);
+        let late_call = harness.call(Call::NextDelivery(consumer));
+        harness.fails(late_call, ErrorKind::Closed);
         harness.reply(conn, read, consumer_ended());
         harness.fails(waiting, ErrorKind::Closed);
-        harness.reply(conn, sent[0].request_id, consumer_closed(answer));
+        harness.reply(conn, sent_messages[0].request_id, consumer_closed(answer));
         assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
         assert_eq!(
             harness.engine.endpoint_state(consumer),
@@ -692,8 +700,11 @@ fn close_waits_for_reply_and_fails_readers() {
         let settle = harness.settle(&unsettled, Decision::Ack);
         harness.fails(settle, ErrorKind::Rejected);
         harness.sends_nothing(conn);
-        let again = harness.call(Call::Close(consumer));
-        assert!(matches!(harness.result(again), Ok(CallResult::Closed)));
+        let second_close = harness.call(Call::Close(consumer));
+        assert!(matches!(
+            harness.result(second_close),
+            Ok(CallResult::Closed)
+        ));
     }
 }
 
@@ -704,21 +715,25 @@ fn busy_close_is_retried() {
     let unsettled = harness.deliver(conn, consumer, 1, 1);
     let close = harness.call(Call::Close(consumer));
     for _ in 0..3 {
-        let sent = harness.quiet(conn, 2 * SEC);
-        assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
+        let sent_messages = harness.quiet(conn, 2 * SEC);
+        assert_eq!(
+            (closes(&sent_messages, wire), sent_messages.len()),
+            (1, 1),
+            "{sent_messages:?}"
+        );
         harness.reply(
             conn,
-            sent[0].request_id,
+            sent_messages[0].request_id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
         assert!(harness.is_waiting(close), "the server still holds it");
         let settle = harness.settle(&unsettled, Decision::Ack);
         harness.fails(settle, ErrorKind::Rejected);
     }
-    let sent = harness.quiet(conn, 2 * SEC);
+    let sent_messages = harness.quiet(conn, 2 * SEC);
     harness.reply(
         conn,
-        sent[0].request_id,
+        sent_messages[0].request_id,
         consumer_closed(EmitterCloseDisposition::Closed),
     );
     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
@@ -753,11 +768,15 @@ fn freed_consumer_is_closed_without_waiting() {
     let now = harness.time();
     harness.engine.free_endpoint(now, consumer);
     harness.pass(0);
-    let sent = harness.all_sent(conn);
-    assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
+    let sent_messages = harness.all_sent(conn);
+    assert_eq!(
+        (closes(&sent_messages, wire), sent_messages.len()),
+        (1, 1),
+        "{sent_messages:?}"
+    );
     harness.reply(
         conn,
-        sent[0].request_id,
+        sent_messages[0].request_id,
         consumer_closed(EmitterCloseDisposition::Closed),
     );
     let settle = harness.settle(&unsettled, Decision::Ack);
@@ -770,7 +789,7 @@ fn freed_consumer_is_closed_without_waiting() {
 fn invalid_restoration_is_not_retried() {
     for defect in DEFECTS {
         let (mut harness, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+        let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
         harness.reply(conn, wire, rejected(defect));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, consumer, ReopenReason::ProtocolViolated);
@@ -782,16 +801,20 @@ fn invalid_restoration_is_not_retried() {
 #[test]
 fn close_wins_over_restoration_in_flight() {
     let (mut harness, conn, consumer, _) = consuming();
-    let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+    let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
     let close = harness.call(Call::Close(consumer));
     harness.fails(call, ErrorKind::Closed);
-    let mut sent = harness.all_sent(conn);
+    let mut sent_messages = harness.all_sent(conn);
     harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
-    sent.extend(harness.all_sent(conn));
-    assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
+    sent_messages.extend(harness.all_sent(conn));
+    assert_eq!(
+        (closes(&sent_messages, wire), sent_messages.len()),
+        (1, 1),
+        "{sent_messages:?}"
+    );
     harness.reply(
         conn,
-        sent[0].request_id,
+        sent_messages[0].request_id,
         consumer_closed(EmitterCloseDisposition::Closed),
     );
     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
@@ -817,8 +840,8 @@ fn lost_settlement_reply_is_uncertain() {
         }
         let error = harness.fails(call, ErrorKind::Uncertain);
         assert_eq!(error.reference, None, "no command");
-        let again = harness.settle(&delivery, Decision::Ack);
-        harness.fails(again, ErrorKind::Rejected);
+        let second_settle = harness.settle(&delivery, Decision::Ack);
+        harness.fails(second_settle, ErrorKind::Rejected);
     }
 }
 
@@ -854,8 +877,8 @@ fn consumer_stays_on_retired_exchange() {
     harness.fails(call, ErrorKind::Interrupted);
     let call = harness.call(Call::NextDelivery(consumer));
     harness.pass(SEC);
-    let (again, _) = harness.open_emitter(next);
-    harness.reply(next, again, consumer_opened(emitter("d", "e")));
+    let (reopen_id, _) = harness.open_emitter(next);
+    harness.reply(next, reopen_id, consumer_opened(emitter("d", "e")));
     let (read, _) = harness.read(next);
     harness.reply(next, read, delivery(2, 5));
     harness.delivery(call);

@@ -77,12 +77,12 @@ fn rows_follow_opening_reply_in_parts() {
 
 /// Returns malformed frame sequences for the in-flight request `id`.
 fn hostile(id: u64) -> Vec<(&'static str, Vec<Vec<u8>>)> {
-    let whole = reply(id, suggestions(&["x"]));
-    let total = whole.len() as u64;
-    let joined = |frame: Vec<u8>| vec![part(id, frame.len() as u64, 0, &frame)];
-    let mut foreign = whole.clone();
+    let full_reply = reply(id, suggestions(&["x"]));
+    let total = full_reply.len() as u64;
+    let single_part = |frame: Vec<u8>| vec![part(id, frame.len() as u64, 0, &frame)];
+    let mut foreign = full_reply.clone();
     foreign[4..8].copy_from_slice(b"NXCM");
-    let mut torn = whole.clone();
+    let mut torn = full_reply.clone();
     torn[0..4].copy_from_slice(&u32::MAX.to_le_bytes());
     vec![
         (
@@ -92,42 +92,51 @@ fn hostile(id: u64) -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("a first offset of not zero", vec![part(id, total, 1, b"x")]),
         (
             "a gap between parts",
-            vec![part(id, total, 0, &whole[..10]), part(id, total, 11, b"x")],
+            vec![
+                part(id, total, 0, &full_reply[..10]),
+                part(id, total, 11, b"x"),
+            ],
         ),
         (
             "a part that comes twice",
             vec![
-                part(id, total, 0, &whole[..10]),
-                part(id, total, 0, &whole[..10]),
+                part(id, total, 0, &full_reply[..10]),
+                part(id, total, 0, &full_reply[..10]),
             ],
         ),
         (
             "another total",
             vec![
-                part(id, total, 0, &whole[..10]),
+                part(id, total, 0, &full_reply[..10]),
                 part(id, total + 1, 10, b"x"),
             ],
         ),
         ("more than the total", vec![part(id, 4, 0, b"12345")]),
         (
             "joined bytes that are no frame",
-            joined(b"these are no bytes of a frame".to_vec()),
+            single_part(b"these are no bytes of a frame".to_vec()),
         ),
         (
             "a joined reply to another request",
-            joined(reply(id + 1, suggestions(&["x"]))),
+            single_part(reply(id + 1, suggestions(&["x"]))),
         ),
-        ("a joined frame that is no reply", joined(notice("hello"))),
-        ("a joined part", joined(part(id, 100, 0, b"x"))),
+        (
+            "a joined frame that is no reply",
+            single_part(notice("hello")),
+        ),
+        ("a joined part", single_part(part(id, 100, 0, b"x"))),
         (
             "a reply instead of the next part",
-            vec![part(id, total, 0, &whole[..10]), whole.clone()],
+            vec![part(id, total, 0, &full_reply[..10]), full_reply.clone()],
         ),
         ("no bytes", vec![Vec::new()]),
         ("seven bytes", vec![b"\x04\0\0\0NXS".to_vec()]),
         ("another identifier", vec![foreign]),
         ("an offset outside", vec![torn]),
-        ("half a frame", vec![whole[..whole.len() / 2].to_vec()]),
+        (
+            "half a frame",
+            vec![full_reply[..full_reply.len() / 2].to_vec()],
+        ),
         ("too large a frame", vec![vec![0; (4 << 20) + 1]]),
     ]
 }
@@ -168,8 +177,8 @@ fn violation_ends_connection_and_fails_calls() {
         harness.no_event();
         let conn = harness.reconnected();
         harness.subscribe(conn);
-        let (id, same) = harness.command(conn);
-        assert_eq!(same, command);
+        let (id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
     }

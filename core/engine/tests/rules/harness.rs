@@ -346,8 +346,8 @@ impl Harness {
         self.greet_as(conn, leads_itself());
     }
 
-    pub(crate) fn greet_as(&mut self, conn: ConnId, who: Leadership) {
-        self.frame(conn, leadership(who));
+    pub(crate) fn greet_as(&mut self, conn: ConnId, leader_state: Leadership) {
+        self.frame(conn, leadership(leader_state));
         self.frame(conn, encode_server(&domains(&["d"])).unwrap());
     }
 
@@ -375,8 +375,8 @@ impl Harness {
     }
 
     pub(crate) fn sends_nothing(&mut self, conn: ConnId) {
-        let sent = self.all_sent(conn);
-        assert!(sent.is_empty(), "{sent:?}");
+        let sent_messages = self.all_sent(conn);
+        assert!(sent_messages.is_empty(), "{sent_messages:?}");
     }
 
     pub(crate) fn command(&mut self, conn: ConnId) -> (u64, CommandRequest) {
@@ -496,7 +496,7 @@ impl Harness {
 
     // ---- producers and consumers
 
-    pub(crate) fn wanted(endpoint: &str) -> OpenRequest {
+    pub(crate) fn open_request(endpoint: &str) -> OpenRequest {
         OpenRequest {
             domain: "d".into(),
             endpoint: endpoint.into(),
@@ -507,7 +507,7 @@ impl Harness {
     }
 
     pub(crate) fn open(&mut self, role: Role, endpoint: &str) -> CallId {
-        self.call(Call::Open(role, Self::wanted(endpoint)))
+        self.call(Call::Open(role, Self::open_request(endpoint)))
     }
 
     pub(crate) fn endpoint(&mut self, call: CallId) -> EndpointId {

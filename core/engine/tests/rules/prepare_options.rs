@@ -20,12 +20,15 @@ fn prepare(
         position: options.position.is_some(),
         preview: options.preview.is_some(),
     };
-    let entropy = [harness.watch.given.len() as u8; 10];
+    let entropy = [harness.watch.explicit_parts.len() as u8; 10];
     let (id, reference) = harness
         .engine
         .prepare_with(now, query, entropy, options)
         .map_err(|error| error.kind)?;
-    harness.watch.given.insert(reference.to_string(), parts);
+    harness
+        .watch
+        .explicit_parts
+        .insert(reference.to_string(), parts);
     Ok(id)
 }
 
@@ -140,8 +143,8 @@ fn unadmitted_append_reports_final_status() {
     let (request, _) = harness.transaction_attach(conn);
     let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, request, transaction_finished(expired.clone()));
-    let (request, again) = harness.command(conn);
-    assert_eq!(again, append);
+    let (request, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, append);
     harness.reply(
         conn,
         request,
@@ -160,17 +163,17 @@ fn domain_option_keeps_selection() {
         domain: Some("annex".into()),
         ..PrepareOptions::default()
     };
-    let there = prepare(&mut harness, "STOP;", options).unwrap();
+    let other_domain_execution = prepare(&mut harness, "STOP;", options).unwrap();
     let options = PrepareOptions {
         reference: Some(REFERENCE.into()),
         ..PrepareOptions::default()
     };
-    let here = prepare(&mut harness, "STOP;", options).unwrap();
-    harness.call(Call::Execute(there));
+    let same_domain_execution = prepare(&mut harness, "STOP;", options).unwrap();
+    harness.call(Call::Execute(other_domain_execution));
     let (request, command) = harness.command(conn);
     assert_eq!(command.domain.as_deref(), Some("annex"));
     harness.reply(conn, request, completed(&command.execution_reference));
-    harness.call(Call::Execute(here));
+    harness.call(Call::Execute(same_domain_execution));
     assert_ne!(harness.command(conn).1.domain.as_deref(), Some("annex"));
 }
 
@@ -185,7 +188,7 @@ fn bound_command_never_runs_outside_transaction() {
             transaction: Some(id.clone()),
             ..PrepareOptions::default()
         };
-        let late: Vec<ExecutionId> = ["STOP;", "COMMIT;", "REVERT;"]
+        let late_executions: Vec<ExecutionId> = ["STOP;", "COMMIT;", "REVERT;"]
             .iter()
             .map(|query| prepare(&mut harness, query, options()).unwrap())
             .collect();
@@ -199,22 +202,30 @@ fn bound_command_never_runs_outside_transaction() {
         let (call, ..) = harness.execute(ends);
         let (request, command) = harness.command(conn);
         // One waits behind the end of the transaction, the others come later.
-        let behind = harness.call(Call::Execute(late[0]));
+        let queued_call = harness.call(Call::Execute(late_executions[0]));
         harness.reply(conn, request, completed(&command.execution_reference));
         harness.outcome(call);
-        let mut refused = vec![behind];
-        refused.extend(late.iter().map(|one| harness.call(Call::Execute(*one))));
+        let mut refused_calls = vec![queued_call];
+        refused_calls.extend(
+            late_executions
+                .iter()
+                .map(|one| harness.call(Call::Execute(*one))),
+        );
         harness.begin(conn, "another");
-        refused.extend(late.iter().map(|one| harness.call(Call::Execute(*one))));
-        for call in refused {
+        refused_calls.extend(
+            late_executions
+                .iter()
+                .map(|one| harness.call(Call::Execute(*one))),
+        );
+        for call in refused_calls {
             let outcome = harness.outcome(call);
             assert_eq!(outcome.disposition, Disposition::Failed);
             assert!(outcome.decided_locally);
             assert!(outcome.message.contains(&id), "{}", outcome.message);
         }
         harness.sends_nothing(conn);
-        let reading = prepare(&mut harness, "SHOW SCHEMAS;", options()).unwrap();
-        harness.call(Call::Execute(reading));
+        let read_execution = prepare(&mut harness, "SHOW SCHEMAS;", options()).unwrap();
+        harness.call(Call::Execute(read_execution));
         harness.command(conn);
         (harness, conn) = Harness::connected();
     }
@@ -237,12 +248,12 @@ fn append_is_recovered_after_transaction_ends() {
     let (attach, _) = harness.transaction_attach(conn);
     let finished = transaction_in("t", TransactionState::TransactionReverted, 1);
     harness.reply(conn, attach, transaction_finished(finished));
-    let (request, again) = harness.command(conn);
-    assert_eq!(again, first);
+    let (request, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(
         conn,
         request,
-        appended(&again.execution_reference, "t", 1, 1),
+        appended(&resent_request.execution_reference, "t", 1, 1),
     );
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
@@ -264,10 +275,10 @@ fn selection_is_restored_after_transaction() {
         let reply = bound(completed(&command.execution_reference), status);
         harness.reply(conn, request, reply);
         harness.outcome(call);
-        let (inside, _) = harness.prepare("STOP;");
+        let (transaction_execution, _) = harness.prepare("STOP;");
         if ends == "attach" {
             harness.lose(conn);
-            let call = harness.call(Call::Execute(inside));
+            let call = harness.call(Call::Execute(transaction_execution));
             conn = harness.reconnected();
             let (attach, _) = harness.transaction_attach(conn);
             let mut finished = transaction_in("t", TransactionState::TransactionExpired, 0);
@@ -344,14 +355,14 @@ fn recovery_sends_only_supplied_parameters() {
     harness.fails(call, ErrorKind::Uncertain);
     harness.sends_nothing(conn);
     // A COMMIT's preview does.
-    for (of, sent) in [("u", false), ("t", true)] {
+    for (of, is_sent) in [("u", false), ("t", true)] {
         let options = PrepareOptions {
             preview: Some(preview(of, 1, 1)),
             ..options(Some(1))
         };
         let commit = prepare(&mut harness, "COMMIT;", options).unwrap();
         let call = harness.call(Call::Execute(commit));
-        if !sent {
+        if !is_sent {
             harness.fails(call, ErrorKind::Uncertain);
             harness.sends_nothing(conn);
             continue;
@@ -370,8 +381,8 @@ fn recovery_sends_only_supplied_parameters() {
     };
     let execution = prepare(&mut harness, "STOP;", other).unwrap();
     harness.call(Call::Execute(execution));
-    let (_, sent) = harness.command(conn);
-    assert_eq!(sent.expected_transaction_position, None);
+    let (_, sent_command) = harness.command(conn);
+    assert_eq!(sent_command.expected_transaction_position, None);
 }
 
 // rule: E-2, N-2
@@ -458,15 +469,15 @@ fn malformed_command_is_not_retried() {
 #[test]
 fn combined_statements_recover_outside_transaction() {
     let (mut harness, conn) = Harness::connected();
-    for (position, sent) in [(None, false), (Some(2), true)] {
+    for (position, is_sent) in [(None, false), (Some(2), true)] {
         let options = PrepareOptions {
-            reference: Some(if sent { REFERENCE } else { OTHER }.into()),
+            reference: Some(if is_sent { REFERENCE } else { OTHER }.into()),
             position,
             ..PrepareOptions::default()
         };
         let execution = prepare(&mut harness, "STOP; COMMIT;", options).unwrap();
         let call = harness.call(Call::Execute(execution));
-        if sent {
+        if is_sent {
             let (_, command) = harness.command(conn);
             assert_eq!(command.expected_transaction_position, position);
         } else {
@@ -512,8 +523,8 @@ fn own_append_can_be_recovered() {
         position: Some(0),
         ..PrepareOptions::default()
     };
-    let again = prepare(&mut harness, "STOP;", options).unwrap();
-    let call = harness.call(Call::Execute(again));
+    let second_execution = prepare(&mut harness, "STOP;", options).unwrap();
+    let call = harness.call(Call::Execute(second_execution));
     harness.lose(conn);
     let conn = harness.reconnected();
     let (request, _) = harness.transaction_attach(conn);

@@ -73,24 +73,24 @@ fn open_reply_must_match_request() {
 #[test]
 fn open_request_fields() {
     let (mut harness, conn) = Harness::connected();
-    let mut wanted = Harness::wanted("orders");
-    wanted.fields[1].nullable = true;
-    wanted.fields[1].sensitive = true;
-    wanted.batches = 1024;
-    wanted.bytes = 32 << 20;
-    let call = harness.call(Call::Open(Role::Producer, wanted.clone()));
+    let mut open_request = Harness::open_request("orders");
+    open_request.fields[1].nullable = true;
+    open_request.fields[1].sensitive = true;
+    open_request.batches = 1024;
+    open_request.bytes = 32 << 20;
+    let call = harness.call(Call::Open(Role::Producer, open_request.clone()));
     let (wire, open) = harness.open_ingestor(conn);
     assert_eq!((&*open.domain, &*open.ingestor), ("d", "orders"));
-    assert_eq!(open.expected_fields, wanted.fields);
+    assert_eq!(open.expected_fields, open_request.fields);
     assert_eq!(open.max_outstanding_batches, 1024);
     assert_eq!(open.max_outstanding_bytes, 32 << 20);
     let mut opened = ingestor("d", "orders");
-    opened.fields = wanted.fields.clone();
+    opened.fields = open_request.fields.clone();
     harness.reply(conn, wire, producer_opened(opened.clone()));
     let Ok(CallResult::Endpoint(id, contract)) = harness.result(call) else {
         panic!()
     };
-    assert_eq!(contract.schema.fields, wanted.fields);
+    assert_eq!(contract.schema.fields, open_request.fields);
     assert_eq!(contract.schema.branch, None);
     assert_eq!((&*contract.domain, &*contract.endpoint), ("d", "orders"));
     assert_eq!(contract.generation, 7);
@@ -357,15 +357,15 @@ fn byte_credit_is_enforced() {
         let call = harness.call(Call::Submit(producer, vec![7; 400].into()));
         submissions.push(harness.submitted(call));
     }
-    let big = harness.call(Call::Submit(producer, vec![8; 201].into()));
-    assert!(harness.is_waiting(big));
+    let oversized_call = harness.call(Call::Submit(producer, vec![8; 201].into()));
+    assert!(harness.is_waiting(oversized_call));
     // A smaller batch does not overtake a waiting one.
     let (request, ..) = harness.batch(conn);
     harness.batch(conn);
     harness.sends_nothing(conn);
     harness.reply(conn, request, batch_completed());
     harness.rejoin(producer, submissions[0]);
-    harness.submitted(big);
+    harness.submitted(oversized_call);
     assert_eq!(harness.batch(conn).2.len(), 201);
 }
 
@@ -379,8 +379,11 @@ fn release_returns_credit() {
     harness.batch(conn);
     harness.reply(conn, one, batch_completed());
     let now = harness.time();
-    let taken = harness.engine.release_submission(now, producer, first);
-    assert_eq!(taken.unwrap().unwrap().result, SubmissionResult::Completed);
+    let release_result = harness.engine.release_submission(now, producer, first);
+    assert_eq!(
+        release_result.unwrap().unwrap().result,
+        SubmissionResult::Completed
+    );
     assert!(harness
         .engine
         .release_submission(now, producer, first)
@@ -423,7 +426,7 @@ fn released_credit_returns_with_outcome() {
 // rule: P-5, P-7, C-8, N-8, SM-5
 #[test]
 fn terminal_outcomes_are_not_retried() {
-    let refused = SubmissionResult::NotAdmitted;
+    let not_admitted = SubmissionResult::NotAdmitted;
     let cases = [
         (batch_completed(), SubmissionResult::Completed),
         (
@@ -464,7 +467,7 @@ fn terminal_outcomes_are_not_retried() {
     let cases = cases.into_iter().chain(
         refusals
             .into_iter()
-            .map(|refusal| (batch_refused(refusal), refused(refusal))),
+            .map(|refusal| (batch_refused(refusal), not_admitted(refusal))),
     );
     for (body, expected) in cases {
         let (mut harness, conn, producer, _) = connected_producer();
@@ -720,8 +723,8 @@ fn close_waits_for_every_outcome_and_its_reply() {
     };
     assert_eq!(outgoing.producer, wire);
     assert!(harness.is_waiting(close));
-    let late = harness.call(Call::Submit(producer, content(2)));
-    harness.fails(late, ErrorKind::Closed);
+    let late_call = harness.call(Call::Submit(producer, content(2)));
+    harness.fails(late_call, ErrorKind::Closed);
     harness.reply(conn, request, batch_completed());
     assert!(harness.is_waiting(close));
     harness.reply(conn, message.request_id, producer_closed());
@@ -735,8 +738,11 @@ fn close_waits_for_every_outcome_and_its_reply() {
         SubmissionResult::Completed,
         "outcomes are kept until the producer is freed"
     );
-    let again = harness.call(Call::Close(producer));
-    assert!(matches!(harness.result(again), Ok(CallResult::Closed)));
+    let second_close = harness.call(Call::Close(producer));
+    assert!(matches!(
+        harness.result(second_close),
+        Ok(CallResult::Closed)
+    ));
     harness.sends_nothing(conn);
 }
 
@@ -767,10 +773,10 @@ fn busy_close_is_retried() {
         for _ in 0..3 {
             harness.reply(conn, outgoing.request_id, rejected(rejection));
             assert!(harness.is_waiting(close), "the server has not released it");
-            let again = next_retry(&mut harness, conn);
-            assert_eq!(again.request, outgoing.request);
-            assert_ne!(again.request_id, outgoing.request_id);
-            outgoing = again;
+            let retry = next_retry(&mut harness, conn);
+            assert_eq!(retry.request, outgoing.request);
+            assert_ne!(retry.request_id, outgoing.request_id);
+            outgoing = retry;
         }
         harness.reply(conn, request, batch_completed());
         harness.reply(conn, outgoing.request_id, producer_closed());
@@ -826,9 +832,13 @@ fn stopped_close_continues() {
     let close = harness.call(Call::Close(producer));
     harness.stop(close, Stop::Cancelled);
     harness.fails(close, ErrorKind::Cancelled);
-    let sent = harness.all_sent(conn);
-    assert_eq!(sent.len(), 1, "no cancellation of a close: {sent:?}");
-    harness.reply(conn, sent[0].request_id, producer_closed());
+    let sent_messages = harness.all_sent(conn);
+    assert_eq!(
+        sent_messages.len(),
+        1,
+        "no cancellation of a close: {sent_messages:?}"
+    );
+    harness.reply(conn, sent_messages[0].request_id, producer_closed());
     assert_eq!(
         harness.engine.endpoint_state(producer),
         EndpointState::Closed
@@ -878,14 +888,14 @@ fn loss_leaves_sent_batches_unknown() {
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 10;
     let (producer, wire) = harness.producer_with(conn, opened.clone());
-    let sent = harness.submit(producer, 1);
+    let sent_submission = harness.submit(producer, 1);
     let busy = harness.submit(producer, 2);
     harness.batch(conn);
     let (request, ..) = harness.batch(conn);
     harness.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
     let unsent = harness.submit(producer, 3);
-    let waiting = harness.call(Call::Rejoin(producer, sent));
+    let waiting = harness.call(Call::Rejoin(producer, sent_submission));
     harness.lose(conn);
     assert_eq!(
         harness.submission(waiting).result,
@@ -911,8 +921,11 @@ fn loss_leaves_sent_batches_unknown() {
     let next = harness.call(Call::Submit(producer, content(4)));
     let conn = harness.reconnected();
     let (wire, open) = harness.open_ingestor(conn);
-    let wanted = Harness::wanted("orders").batches;
-    assert_eq!(open.max_outstanding_batches, wanted, "the original limit");
+    let requested_batches = Harness::open_request("orders").batches;
+    assert_eq!(
+        open.max_outstanding_batches, requested_batches,
+        "the original limit"
+    );
     harness.reply(conn, wire, producer_opened(opened));
     harness.submitted(next);
     let (_, target, bytes) = harness.batch(conn);
@@ -1108,13 +1121,13 @@ fn close_wins_over_restoration_in_flight() {
 #[test]
 fn detached_close_is_immediate() {
     let (mut harness, conn, producer, _) = connected_producer();
-    let sent = harness.submit(producer, 1);
+    let sent_submission = harness.submit(producer, 1);
     harness.all_sent(conn);
     harness.lose(conn);
     let close = harness.call(Call::Close(producer));
     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
     assert_eq!(
-        result(&mut harness, producer, sent),
+        result(&mut harness, producer, sent_submission),
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
     harness.suggest("S");
@@ -1128,12 +1141,12 @@ fn detached_close_is_immediate() {
 #[test]
 fn close_completes_on_loss() {
     let (mut harness, conn, producer, _) = connected_producer();
-    let sent = harness.submit(producer, 1);
+    let sent_submission = harness.submit(producer, 1);
     let close = harness.call(Call::Close(producer));
     harness.lose(conn);
     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
     assert_eq!(
-        result(&mut harness, producer, sent),
+        result(&mut harness, producer, sent_submission),
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
 }
@@ -1217,7 +1230,7 @@ fn restoration_order() {
     harness.fails(next, ErrorKind::Interrupted);
     let next = harness.call(Call::NextDelivery(consumer));
     let conn = harness.reconnected();
-    let mut seen = Vec::new();
+    let mut request_order = Vec::new();
     for _ in 0..20 {
         for message in harness.quiet(conn, 0) {
             let id = message.request_id;
@@ -1238,14 +1251,14 @@ fn restoration_order() {
                 other => panic!("{other:?}"),
             };
             if !label.is_empty() {
-                seen.push(label);
+                request_order.push(label);
             }
             harness.reply(conn, id, body);
         }
         harness.pass(100 * MS);
     }
     assert_eq!(
-        seen,
+        request_order,
         ["clock", "subscription", "endpoint", "endpoint", "command"]
     );
     harness.submitted(submit);
@@ -1274,11 +1287,11 @@ fn open_fails_on_violation_and_retries_after_loss() {
 #[test]
 fn violation_leaves_batches_unknown() {
     let (mut harness, conn, producer, _) = connected_producer();
-    let sent = harness.submit(producer, 1);
+    let sent_submission = harness.submit(producer, 1);
     harness.all_sent(conn);
     harness.frame(conn, b"no frame");
     assert_eq!(
-        result(&mut harness, producer, sent),
+        result(&mut harness, producer, sent_submission),
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
     assert_eq!(
@@ -1291,13 +1304,15 @@ fn violation_leaves_batches_unknown() {
 #[test]
 fn all_waiters_receive_outcome() {
     let (mut harness, conn, producer, _) = connected_producer();
-    let sent = harness.submit(producer, 1);
+    let sent_submission = harness.submit(producer, 1);
     let request = harness.batch(conn).0;
-    let waiting = [(); 3].map(|()| harness.call(Call::Rejoin(producer, sent)));
+    let waiting = [(); 3].map(|()| harness.call(Call::Rejoin(producer, sent_submission)));
     // Releasing the submission does not strand its waiters.
     let now = harness.time();
     assert_eq!(
-        harness.engine.release_submission(now, producer, sent),
+        harness
+            .engine
+            .release_submission(now, producer, sent_submission),
         Some(None)
     );
     harness.reply(conn, request, batch_completed());
@@ -1311,10 +1326,10 @@ fn all_waiters_receive_outcome() {
 #[test]
 fn shutdown_completes_all_calls() {
     let (mut harness, conn, producer, _) = connected_producer();
-    let sent = harness.submit(producer, 1);
+    let sent_submission = harness.submit(producer, 1);
     harness.submit(producer, 2);
     harness.all_sent(conn);
-    let rejoin = harness.call(Call::Rejoin(producer, sent));
+    let rejoin = harness.call(Call::Rejoin(producer, sent_submission));
     let submit = harness.call(Call::Submit(producer, content(3)));
     let open = harness.open(Role::Producer, "j");
     harness.shut_down();
@@ -1390,11 +1405,11 @@ fn in_flight_batch_gets_outcome_after_end() {
             harness.frame(conn, producer_ended(wire, reason));
             assert!(harness.is_waiting(call));
             if reason == ProducerEndReason::Relocated {
-                let again = harness.call(Call::Submit(producer, content(2)));
+                let second_submit = harness.call(Call::Submit(producer, content(2)));
                 harness.pass(SEC);
                 let (wire, _) = harness.open_ingestor(conn);
                 harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
-                harness.submitted(again);
+                harness.submitted(second_submit);
                 harness.batch(conn);
             }
             harness.reply(conn, request, answer.clone());
@@ -1505,16 +1520,16 @@ fn attachment_ids_are_per_exchange() {
         );
         harness.frame(conn, admission(wire, ProducerAdmission::Open));
         assert_eq!(admissions(&harness), (before, ProducerAdmission::Open));
-        let (ending, ended, survivor) = if end_new {
+        let (ending_conn, ended_producer, survivor) = if end_new {
             (next, new_producer, old_endpoint)
         } else {
             (conn, old_endpoint, new_producer)
         };
         harness.frame(
-            ending,
+            ending_conn,
             producer_ended(wire, ProducerEndReason::DomainStopped),
         );
-        assert_reopen_required(&mut harness, ended, ReopenReason::DomainStopped);
+        assert_reopen_required(&mut harness, ended_producer, ReopenReason::DomainStopped);
         assert_eq!(
             harness.engine.endpoint_state(survivor),
             EndpointState::Active
@@ -1565,11 +1580,11 @@ fn cancelled_open_is_released_if_admitted() {
                 }
                 harness.reply(conn, wire, cancelled(stage));
                 harness.fails(call, ErrorKind::Cancelled);
-                let sent = harness.quiet(conn, 0);
-                let released: Vec<_> = sent.iter().map(released_attachment).collect();
+                let sent_messages = harness.quiet(conn, 0);
+                let released: Vec<_> = sent_messages.iter().map(released_attachment).collect();
                 let expected: &[_] = if admitted { &[Some((role, wire))] } else { &[] };
                 assert_eq!(released, expected, "{role:?}, {stage:?}");
-                for message in sent {
+                for message in sent_messages {
                     harness.reply(conn, message.request_id, release_answer(role));
                 }
                 assert_eq!(harness.quiet(conn, 5 * SEC), []);
@@ -1607,11 +1622,11 @@ fn cancelled_restoration_is_released_and_retried() {
                     harness.fails(call, ErrorKind::Closed);
                 }
                 harness.reply(conn, wire, cancelled(stage));
-                let sent = harness.quiet(conn, 0);
-                let released: Vec<_> = sent.iter().map(released_attachment).collect();
+                let sent_messages = harness.quiet(conn, 0);
+                let released: Vec<_> = sent_messages.iter().map(released_attachment).collect();
                 let expected: &[_] = if admitted { &[Some((role, wire))] } else { &[] };
                 assert_eq!(released, expected, "{role:?}, {stage:?}, {closed}");
-                for message in sent {
+                for message in sent_messages {
                     harness.reply(conn, message.request_id, release_answer(role));
                 }
                 let outgoing = harness.quiet(conn, 5 * SEC);
@@ -1661,8 +1676,8 @@ fn freed_endpoint_is_released_with_its_role() {
         let wire = harness.sent(conn).request_id;
         harness.engine.free_endpoint(harness.time(), endpoint);
         harness.reply(conn, wire, cancelled(CancellationStage::AfterAdmission));
-        let sent = harness.quiet(conn, 0);
-        let released: Vec<_> = sent.iter().map(released_attachment).collect();
+        let sent_messages = harness.quiet(conn, 0);
+        let released: Vec<_> = sent_messages.iter().map(released_attachment).collect();
         assert_eq!(released, [Some((role, wire))]);
     }
 }

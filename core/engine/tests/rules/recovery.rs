@@ -17,7 +17,7 @@ const HOSTS: u64 = 100;
 const MINUTE: u64 = 60 * SEC;
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
-fn refused() -> Cause {
+fn connection_refused() -> Cause {
     Cause::Unreachable("connection refused".into())
 }
 
@@ -113,10 +113,10 @@ fn histogram(times: &[u64], from: u64, part: u64) -> BTreeMap<u64, usize> {
 fn reconnects_are_jittered() {
     const WINDOW: u64 = 250 * MS;
     let mut first = Vec::new();
-    let mut later = Vec::new();
+    let mut retry_times = Vec::new();
     let mut cut = 0;
-    for lots in 0..HOSTS {
-        let mut harness = Harness::with_seed(lots);
+    for seed in 0..HOSTS {
+        let mut harness = Harness::with_seed(seed);
         let conn = harness.connect();
         harness.subscription(conn, "s", 1);
         harness.quiet(conn, MINUTE);
@@ -125,11 +125,11 @@ fn reconnects_are_jittered() {
         harness.lose(conn);
         let (conn, _) = harness.reopened();
         first.push(harness.now);
-        harness.close(conn, refused());
+        harness.close(conn, connection_refused());
         while harness.now < cut + 10 * SEC {
             let (conn, _) = harness.reopened();
-            later.push(harness.now);
-            harness.close(conn, refused());
+            retry_times.push(harness.now);
+            harness.close(conn, connection_refused());
         }
     }
     let tenths = histogram(&first, cut, WINDOW / 10);
@@ -141,9 +141,11 @@ fn reconnects_are_jittered() {
     assert!(tenths.len() == 10, "every tenth is used: {tenths:?}");
     assert!(tenths.values().all(|part| *part <= 25), "{tenths:?}");
     // And they stay apart while the node stays away.
-    let most = histogram(&later, cut, WINDOW / 10).into_values().max();
-    println!("at most {most:?} further attempts in 25 ms");
-    assert!(most <= Some(25));
+    let peak = histogram(&retry_times, cut, WINDOW / 10)
+        .into_values()
+        .max();
+    println!("at most {peak:?} further attempts in 25 ms");
+    assert!(peak <= Some(25));
 }
 
 /// Applies `node` to every connection for ten minutes. Returns the number of connections.
@@ -197,7 +199,9 @@ fn reconnect_rate_is_bounded() {
             }
             other => assert!(other.is_none(), "{resource:?}: {other:?}"),
         }
-        let attempts = ten_minutes(&mut harness, |harness, conn| harness.close(conn, refused()));
+        let attempts = ten_minutes(&mut harness, |harness, conn| {
+            harness.close(conn, connection_refused())
+        });
         println!("{resource:?}: {attempts} attempts in ten minutes");
         assert!(expected.contains(&attempts), "{resource:?}: {attempts}");
     }
@@ -286,18 +290,18 @@ fn flapping_server_does_not_starve_others() {
     harness.subscription(conn, "s", 1);
     harness.quiet(conn, MINUTE);
     harness.lose(conn);
-    let mut tried = Vec::new();
+    let mut dialed_origins = Vec::new();
     let conn = loop {
         let (conn, origin) = harness.reopened();
-        tried.push(origin.clone());
+        dialed_origins.push(origin.clone());
         harness.greet(conn);
         if origin == "http://b:2" {
             break conn;
         }
-        assert!(tried.len() < 4, "{tried:?}");
+        assert!(dialed_origins.len() < 4, "{dialed_origins:?}");
         harness.lose(conn);
     };
-    assert_eq!(tried, ["http://a:1", "http://b:2"]);
+    assert_eq!(dialed_origins, ["http://a:1", "http://b:2"]);
     let (id, _) = harness.subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
 }
@@ -321,7 +325,7 @@ fn repeated_calls_do_not_defeat_backoff() {
         while harness.will_open() {
             attempts += 1;
             let (conn, _) = harness.opened();
-            harness.close(conn, refused());
+            harness.close(conn, connection_refused());
         }
     }
     println!("{attempts} attempts in ten minutes");
@@ -390,7 +394,7 @@ fn refused_restorations_are_rate_limited() {
     let end = harness.now + 10 * MINUTE;
     let mut submit = harness.call(Call::Submit(producer, content(1)));
     let mut attempt_times: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let (mut reported, mut reported_clock) = (0, 0);
+    let (mut report_count, mut reported_clock) = (0, 0);
     while harness.now < end {
         if !harness.is_waiting(submit) {
             // Nothing was submitted within the call's own time, and the host tries again.
@@ -423,7 +427,7 @@ fn refused_restorations_are_rate_limited() {
                 }
                 other => panic!("{other:?}"),
             }
-            reported += 1;
+            report_count += 1;
             reader = harness.call(Call::NextEvent);
         }
         if !harness.is_waiting(clocks) {
@@ -460,7 +464,7 @@ fn refused_restorations_are_rate_limited() {
             "{resource}: {waits:?}"
         );
     }
-    assert_eq!(reported, attempt_times["subscription"].len());
+    assert_eq!(report_count, attempt_times["subscription"].len());
     assert_eq!(reported_clock, attempt_times["clock"].len());
 }
 
@@ -562,18 +566,21 @@ fn silence_is_detected_on_full_exchange() {
 fn consumer_close_obeys_request_timeout() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    let closing = open(&mut harness, conn, Open::ClosingConsumer)
+    let closing_consumer = open(&mut harness, conn, Open::ClosingConsumer)
         .call
         .unwrap();
     let end = harness.now + REQUEST_TIMEOUT;
     while harness.now < end {
         // The session is alive, and this request alone is forgotten.
-        assert!(harness.is_waiting(closing) && !harness.is_reset(conn));
+        assert!(harness.is_waiting(closing_consumer) && !harness.is_reset(conn));
         harness.frame(conn, rows("s", 1, 1, 0..1));
         harness.pass(SEC);
     }
     assert!(harness.is_reset(conn));
-    assert!(matches!(harness.result(closing), Ok(CallResult::Closed)));
+    assert!(matches!(
+        harness.result(closing_consumer),
+        Ok(CallResult::Closed)
+    ));
 }
 
 // rule: P-5, P-7, T-8, B-14
@@ -605,13 +612,13 @@ fn unanswered_batch_waits_indefinitely() {
 fn calls_time_out_without_server() {
     let (mut harness, conn) = Harness::connected();
     let (producer, _) = harness.producer(conn);
-    let (written, _, reference) = harness.execute(CREATE);
+    let (sent_call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
     harness.lose(conn);
     let start = harness.now;
     let (unwritten, ..) = harness.execute("CREATE SCHEMA b (b I64);");
     let calls = [
-        (written, ErrorKind::Uncertain),
+        (sent_call, ErrorKind::Uncertain),
         (unwritten, ErrorKind::Connect),
         (harness.suggest("S"), ErrorKind::Connect),
         (harness.open(Role::Consumer, "e"), ErrorKind::Transport),
@@ -623,13 +630,13 @@ fn calls_time_out_without_server() {
     ];
     while harness.now < start + RETRY_TIMEOUT {
         match harness.reopens() {
-            Some((conn, _)) => harness.close(conn, refused()),
+            Some((conn, _)) => harness.close(conn, connection_refused()),
             None => break,
         }
     }
     for (call, kind) in calls {
         let error = harness.fails(call, kind);
-        if call == written {
+        if call == sent_call {
             assert_eq!(error.reference.as_deref(), Some(&*reference));
         }
     }
@@ -705,8 +712,8 @@ fn all_loss_causes_are_reported_alike() {
         harness.subscribe(conn);
         harness.open_ingestor(conn);
         harness.open_emitter(conn);
-        let (_, same) = harness.command(conn);
-        assert_eq!(same, first);
+        let (_, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, first);
         harness.shut_down();
         let error = harness.fails(command, ErrorKind::Uncertain);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
@@ -720,9 +727,12 @@ fn reads_are_not_cached() {
     let show = "SHOW CREATE RELAY r;";
     let read = |harness: &mut Harness, answer: &str| {
         let (call, _, reference) = harness.execute(show);
-        let (id, sent) = harness.command(conn);
+        let (id, sent_command) = harness.command(conn);
         assert_eq!(
-            (&*sent.query, sent.expected_transaction_position),
+            (
+                &*sent_command.query,
+                sent_command.expected_transaction_position
+            ),
             (show, None)
         );
         let mut body = completed(&reference);
@@ -776,7 +786,7 @@ fn idle_endpoint_is_restored() {
         }),
     ];
     for resource in [Open::Producer, Open::Consumer] {
-        for (who, opener) in openers {
+        for (label, opener) in openers {
             let (mut harness, conn) = Harness::connected();
             let endpoint = open(&mut harness, conn, resource).endpoint.unwrap();
             harness.lose(conn);
@@ -785,10 +795,10 @@ fn idle_endpoint_is_restored() {
             opener(&mut harness);
             let conn = harness.reconnected();
             let state = harness.engine.endpoint_state(endpoint);
-            assert_eq!(state, EndpointState::Restoring, "{resource:?}, {who}");
+            assert_eq!(state, EndpointState::Restoring, "{resource:?}, {label}");
             restored(&mut harness, conn, resource);
             let state = harness.engine.endpoint_state(endpoint);
-            assert_eq!(state, EndpointState::Active, "{resource:?}, {who}");
+            assert_eq!(state, EndpointState::Active, "{resource:?}, {label}");
             if resource == Open::Producer {
                 let admission = harness.engine.admission(endpoint);
                 assert_eq!(admission, ProducerAdmission::Open);
@@ -831,11 +841,11 @@ fn malformed_restoration_backs_off() {
             let mut waits = Vec::new();
             for _ in 0..6 {
                 conn = harness.reconnected();
-                let back = harness.now;
+                let reconnected_at = harness.now;
                 while harness.all_sent(conn).is_empty() {
                     harness.pass(10 * MS);
                 }
-                waits.push(harness.now - back);
+                waits.push(harness.now - reconnected_at);
                 // Long enough for the connection to count as stable.
                 harness.pass(3 * SEC);
                 let message = "no good".into();

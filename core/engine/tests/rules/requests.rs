@@ -37,9 +37,13 @@ fn request_ids_are_unique_and_nonzero() {
 fn replies_find_their_requests_in_any_order() {
     let (mut harness, conn) = Harness::connected();
     let calls: Vec<_> = ["a", "b", "c"].map(|input| harness.suggest(input)).into();
-    let sent = harness.all_sent(conn);
-    assert_eq!(sent.len(), 3, "suggestions do not wait for one another");
-    for message in sent.iter().rev() {
+    let sent_messages = harness.all_sent(conn);
+    assert_eq!(
+        sent_messages.len(),
+        3,
+        "suggestions do not wait for one another"
+    );
+    for message in sent_messages.iter().rev() {
         let ClientRequest::SuggestRequest(request) = &message.request else {
             panic!("{message:?}")
         };
@@ -96,10 +100,10 @@ fn unsolicited_bodies_complete_no_request() {
 #[test]
 fn unmatched_reply_is_discarded() {
     let (mut harness, conn) = Harness::connected();
-    let gone = harness.suggest("gone");
+    let cancelled_call = harness.suggest("gone");
     let old = harness.sent(conn).request_id;
-    harness.stop(gone, Stop::Deadline);
-    harness.fails(gone, ErrorKind::Deadline);
+    harness.stop(cancelled_call, Stop::Deadline);
+    harness.fails(cancelled_call, ErrorKind::Deadline);
     let call = harness.suggest("S");
     let mut id = harness.sent(conn).request_id;
     if id == old + 1 {
@@ -125,12 +129,12 @@ fn unmatched_reply_is_discarded() {
 // rule: C-4, D-6
 #[test]
 fn loss_ends_all_requests() {
-    for how in 0..4 {
+    for case in 0..4 {
         let (mut harness, conn) = Harness::connected();
         let first = harness.suggest("a");
         let second = harness.suggest("b");
         let id = harness.sent(conn).request_id;
-        match how {
+        match case {
             0 => harness.lose(conn),
             1 => harness.frame(conn, ending(SessionEndReason::ServerShuttingDown)),
             2 => harness.frame(
@@ -169,14 +173,14 @@ fn at_most_64_requests_are_in_flight() {
     let calls: Vec<_> = (0..150).map(|_| harness.suggest("S")).collect();
     let mut waiting: std::collections::VecDeque<_> = harness.all_sent(conn).into();
     assert_eq!(waiting.len(), 64);
-    let mut answered = 0;
+    let mut reply_count = 0;
     while let Some(message) = waiting.pop_front() {
         harness.reply(conn, message.request_id, suggestions(&["x"]));
-        answered += 1;
+        reply_count += 1;
         waiting.extend(harness.all_sent(conn));
         assert!(waiting.len() <= 64);
     }
-    assert_eq!(answered, 150);
+    assert_eq!(reply_count, 150);
     for call in calls {
         harness.result(call).unwrap();
     }
@@ -232,10 +236,10 @@ fn busy_request_is_retried() {
         harness.reply(conn, id, rejected(refusal));
         assert!(harness.is_waiting(call));
         harness.pass(2 * SEC);
-        let (again, same) = harness.command(conn);
-        assert_eq!(same, command);
-        assert_ne!(again, id);
-        harness.reply(conn, again, completed(&command.execution_reference));
+        let (resent_id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, command);
+        assert_ne!(resent_id, id);
+        harness.reply(conn, resent_id, completed(&command.execution_reference));
         harness.outcome(call);
     }
 }
@@ -247,7 +251,7 @@ fn busy_retries_back_off() {
     harness.suggest("S");
     let mut times = Vec::new();
     for _ in 0..5 {
-        let sent = loop {
+        let sent_message = loop {
             if let Some(message) = harness.all_sent(conn).pop() {
                 break message;
             }
@@ -256,7 +260,7 @@ fn busy_retries_back_off() {
         times.push(harness.now);
         harness.reply(
             conn,
-            sent.request_id,
+            sent_message.request_id,
             rejected(RequestRejection::ServerBusy),
         );
     }
@@ -288,7 +292,7 @@ fn invalid_request_is_not_retried() {
 // rule: C-8, C-7
 #[test]
 fn truncation_preserves_advice() {
-    let endless = |rejection| {
+    let long_rejection = |rejection| {
         ReplyBody::RequestRejected(RequestRejected {
             rejection,
             field: Some("f".repeat(300_000)),
@@ -298,7 +302,7 @@ fn truncation_preserves_advice() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, _) = harness.execute("CREATE SCHEMA a (b I64);");
     let (id, _) = harness.command(conn);
-    harness.reply(conn, id, endless(RequestRejection::InvalidRequest));
+    harness.reply(conn, id, long_rejection(RequestRejection::InvalidRequest));
     let error = harness.fails(call, ErrorKind::Rejected);
     assert!(error.message.len() < 3000, "{}", error.message.len());
     assert!(error
@@ -308,7 +312,7 @@ fn truncation_preserves_advice() {
 
     let (call, _, _) = harness.execute("CREATE SCHEMA a (b I64);");
     let (id, _) = harness.command(conn);
-    harness.reply(conn, id, endless(RequestRejection::ReplyTooLarge));
+    harness.reply(conn, id, long_rejection(RequestRejection::ReplyTooLarge));
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert!(error.message.len() < 3000, "{}", error.message.len());
     assert!(error
@@ -325,11 +329,11 @@ fn reply_too_large_leaves_command_uncertain() {
     harness.reply(conn, id, rejected(RequestRejection::ReplyTooLarge));
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert_eq!(error.reference.as_deref(), Some(&*reference));
-    let again = harness.call(nervix_engine::Call::Execute(execution));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, command);
+    let retry = harness.call(nervix_engine::Call::Execute(execution));
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, command);
     harness.reply(conn, id, completed(&reference));
-    harness.outcome(again);
+    harness.outcome(retry);
 
     let suggest = harness.suggest("S");
     let id = harness.sent(conn).request_id;
@@ -433,8 +437,8 @@ fn server_cancellation_is_reported() {
     assert_eq!(error.reference.as_deref(), Some(&*reference));
     // It may still take effect, so it is recovered with the same reference.
     let call = harness.call(nervix_engine::Call::Execute(execution));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, command);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, command);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
 }
@@ -442,7 +446,7 @@ fn server_cancellation_is_reported() {
 // rule: C-10, C-3, E-3, B-1
 #[test]
 fn stopped_command_is_recovered() {
-    for late in [true, false] {
+    for is_late in [true, false] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
         let (id, command) = harness.command(conn);
@@ -460,23 +464,23 @@ fn stopped_command_is_recovered() {
                 cancel_outcome(id, CancelState::Requested),
             );
         }
-        if late {
+        if is_late {
             harness.reply(conn, id, cancelled(CancellationStage::AfterAdmission));
         }
-        let again = harness.call(nervix_engine::Call::Execute(execution));
-        if !late {
+        let retry = harness.call(nervix_engine::Call::Execute(execution));
+        if !is_late {
             // The reply to the abandoned request does not answer the new one with a cancellation.
             harness.reply(conn, id, cancelled(CancellationStage::AfterAdmission));
         }
         assert!(
-            harness.is_waiting(again),
-            "late {late}: {:?}",
-            harness.result(again)
+            harness.is_waiting(retry),
+            "late {is_late}: {:?}",
+            harness.result(retry)
         );
         harness.pass(SEC);
-        let (new, same) = harness.command(conn);
+        let (new, resent_request) = harness.command(conn);
         assert_ne!(new, id);
-        assert_eq!(same, command);
+        assert_eq!(resent_request, command);
         harness.reply(
             conn,
             new,
@@ -489,7 +493,7 @@ fn stopped_command_is_recovered() {
                 "done",
             ),
         );
-        assert_eq!(harness.outcome(again).message, "done");
+        assert_eq!(harness.outcome(retry).message, "done");
     }
 }
 

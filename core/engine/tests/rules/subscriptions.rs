@@ -58,8 +58,8 @@ fn subscribe_uses_dedicated_request() {
     let (id, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.domain, "d");
     assert_eq!(subscribe.subscription_type, SubscriptionType::Row);
-    let sent = subscribe.statement.trim().trim_end_matches(';').trim();
-    assert_eq!(sent, statement, "exactly that statement");
+    let sent_statement = subscribe.statement.trim().trim_end_matches(';').trim();
+    assert_eq!(sent_statement, statement, "exactly that statement");
     harness.reply(conn, id, opened("s", 4, numbers()));
     let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Completed);
@@ -195,9 +195,9 @@ fn ended_subscription_is_not_reopened() {
         }
         harness.no_event();
         // Subscribing again opens a new generation with the current schema.
-        let mut changed = numbers();
-        changed.fields.pop();
-        harness.subscription_with(conn, "s", 9, changed);
+        let mut changed_schema = numbers();
+        changed_schema.fields.pop();
+        harness.subscription_with(conn, "s", 9, changed_schema);
         let row = [vec![number(1)]];
         harness.frame(
             conn,
@@ -240,18 +240,18 @@ fn losses_are_reported_in_order() {
     harness.frame(conn, rows_skipped("s", 1, 3));
     harness.frame(conn, rows("s", 1, 1, 20..21));
     assert_eq!(offsets(&harness.event()), [0, 1]);
-    let mut lost = 0u64;
+    let mut lost_rows = 0u64;
     loop {
         let event = harness.event();
         match event.kind {
-            EventKind::DeliveryLost { rows } => lost = lost.saturating_add(rows),
+            EventKind::DeliveryLost { rows } => lost_rows = lost_rows.saturating_add(rows),
             _ => {
                 assert_eq!(offsets(&event), [9]);
                 break;
             }
         }
     }
-    assert_eq!(lost, u64::MAX);
+    assert_eq!(lost_rows, u64::MAX);
     match harness.event().kind {
         EventKind::RowsSkipped {
             rows,
@@ -406,26 +406,26 @@ fn refused_reopen_is_reported_and_retried() {
     let reader = harness.call(Call::NextEvent);
     let mut reader = reader;
     for attempt in 0..5 {
-        let mut sent = Vec::new();
-        while sent.is_empty() {
+        let mut sent_messages = Vec::new();
+        while sent_messages.is_empty() {
             harness.pass(20 * MS);
             for message in harness.all_sent(conn) {
                 if matches!(message.request, ClientRequest::ListDomainsRequest) {
                     harness.reply(conn, message.request_id, domain_list(&[]));
                 } else {
-                    sent.push(message);
+                    sent_messages.push(message);
                 }
             }
             assert!(harness.now < 1000 * SEC, "never repeated");
         }
-        assert_eq!(sent.len(), 1);
-        let ClientRequest::SubscribeRequest(subscribe) = &sent[0].request else {
-            panic!("{sent:?}")
+        assert_eq!(sent_messages.len(), 1);
+        let ClientRequest::SubscribeRequest(subscribe) = &sent_messages[0].request else {
+            panic!("{sent_messages:?}")
         };
         assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r;");
         times.push(harness.now);
         if attempt < 4 {
-            harness.reply(conn, sent[0].request_id, not_opened("not ready"));
+            harness.reply(conn, sent_messages[0].request_id, not_opened("not ready"));
             match harness.result(reader) {
                 Ok(CallResult::Event(event)) => match event.kind {
                     EventKind::RestorationFailed { message, .. } => {
@@ -437,7 +437,7 @@ fn refused_reopen_is_reported_and_retried() {
             }
             reader = harness.call(Call::NextEvent);
         } else {
-            harness.reply(conn, sent[0].request_id, opened("s", 3, numbers()));
+            harness.reply(conn, sent_messages[0].request_id, opened("s", 3, numbers()));
             harness.frame(conn, rows("s", 3, 1, 0..1));
             match harness.result(reader) {
                 Ok(CallResult::Event(event)) => assert_eq!(offsets(&event), [0]),
@@ -478,30 +478,33 @@ fn delete_during_reopen() {
     let (opening, _) = harness.subscribe(conn);
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
     let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-    let early = harness.all_sent(conn);
+    let early_messages = harness.all_sent(conn);
     assert!(
-        !early
+        !early_messages
             .iter()
             .any(|message| matches!(message.request, ClientRequest::SubscribeRequest(_))),
         "the name is used before the late opening is known"
     );
     harness.reply(conn, opening, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
-    let mut sent: Vec<_> = early.into_iter().chain(harness.all_sent(conn)).collect();
-    let unsubscribe = sent.remove(0);
+    let mut sent_messages: Vec<_> = early_messages
+        .into_iter()
+        .chain(harness.all_sent(conn))
+        .collect();
+    let unsubscribe = sent_messages.remove(0);
     assert!(matches!(
         unsubscribe.request,
         ClientRequest::UnsubscribeRequest(_)
     ));
     harness.reply(conn, unsubscribe.request_id, deleted("s", 2));
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
-    sent.extend(harness.all_sent(conn));
-    assert_eq!(sent.len(), 1, "{sent:?}");
-    let ClientRequest::SubscribeRequest(subscribe) = &sent[0].request else {
-        panic!("{sent:?}")
+    sent_messages.extend(harness.all_sent(conn));
+    assert_eq!(sent_messages.len(), 1, "{sent_messages:?}");
+    let ClientRequest::SubscribeRequest(subscribe) = &sent_messages[0].request else {
+        panic!("{sent_messages:?}")
     };
     assert!(subscribe.statement.contains("r2"));
-    harness.reply(conn, sent[0].request_id, opened("s", 3, numbers()));
+    harness.reply(conn, sent_messages[0].request_id, opened("s", 3, numbers()));
     harness.outcome(create);
     harness.frame(conn, rows("s", 2, 1, 1..2));
     harness.frame(conn, rows("s", 3, 1, 5..6));
@@ -522,8 +525,8 @@ fn delete_while_detached_is_immediate() {
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     harness.sends_nothing(conn);
-    let later = harness.events();
-    assert!(later.is_empty(), "{later:?}");
+    let later_events = harness.events();
+    assert!(later_events.is_empty(), "{later_events:?}");
     harness.pass(60 * SEC);
     for message in harness.all_sent(conn) {
         assert_eq!(message.request, ClientRequest::ListDomainsRequest);
@@ -616,8 +619,8 @@ fn create_is_retried_after_loss() {
     harness.lose(conn);
     assert!(harness.is_waiting(call));
     let conn = harness.reconnected();
-    let (id, same) = harness.subscribe(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.subscribe(conn);
+    assert_eq!(resent_request, first);
     harness.sends_nothing(conn);
     harness.reply(conn, id, opened("s", 3, numbers()));
     harness.outcome(call);
@@ -625,7 +628,7 @@ fn create_is_retried_after_loss() {
 }
 
 /// Returns a session that can buffer about 100 single-row events.
-fn tight() -> (Harness, ConnId) {
+fn small_buffer_harness() -> (Harness, ConnId) {
     Harness::with_buffer_limit(64 << 10)
 }
 
@@ -647,11 +650,11 @@ fn dropped(event: &Event) -> u64 {
 // rule: S-8, C-7, B-7
 #[test]
 fn slow_reader_overflows() {
-    let (mut harness, conn) = tight();
+    let (mut harness, conn) = small_buffer_harness();
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "t", 2);
     harness.frame(conn, rows("t", 2, 2, 0..1));
-    let pushed = overrun(&mut harness, conn);
+    let total = overrun(&mut harness, conn);
     let (id, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s");
     // Rows that arrive before the unsubscribe completes are dropped and counted too.
@@ -659,9 +662,9 @@ fn slow_reader_overflows() {
     harness.reply(conn, id, deleted("s", 1));
     harness.frame(conn, rows("t", 2, 2, 1..2));
     let events = harness.events();
-    let reported: Vec<_> = events.iter().filter(|event| &*event.name == "s").collect();
-    assert_eq!(reported.len(), 1, "{reported:?}");
-    assert_eq!(dropped(reported[0]), pushed + 3);
+    let reported_events: Vec<_> = events.iter().filter(|event| &*event.name == "s").collect();
+    assert_eq!(reported_events.len(), 1, "{reported_events:?}");
+    assert_eq!(dropped(reported_events[0]), total + 3);
     let others: Vec<_> = events
         .iter()
         .filter(|event| &*event.name == "t")
@@ -674,16 +677,16 @@ fn slow_reader_overflows() {
     harness.events();
     harness.call(Call::NextEvent);
     let conn = harness.reconnected();
-    let sent = harness.all_sent(conn);
-    assert_eq!(sent.len(), 2, "{sent:?}");
+    let sent_messages = harness.all_sent(conn);
+    assert_eq!(sent_messages.len(), 2, "{sent_messages:?}");
 }
 
 // rule: S-8, S-7
 #[test]
 fn overflow_comes_after_gaps_before_it() {
     for before in [0, 1, 40, 60, 63, 100, 126] {
-        for refused in [false, true] {
-            let (mut harness, conn) = tight();
+        for is_refused in [false, true] {
+            let (mut harness, conn) = small_buffer_harness();
             harness.subscription(conn, "s", 1);
             let mut conn = conn;
             for generation in [2, 3] {
@@ -694,7 +697,7 @@ fn overflow_comes_after_gaps_before_it() {
                 harness.suggest("S");
                 conn = harness.reconnected();
                 let (mut id, _) = harness.subscribe(conn);
-                if refused {
+                if is_refused {
                     harness.reply(conn, id, not_opened("not ready"));
                     let suggest = harness.sent(conn).request_id;
                     harness.reply(conn, suggest, suggestions(&["x"]));
@@ -710,7 +713,7 @@ fn overflow_comes_after_gaps_before_it() {
             let generations: Vec<_> = events.iter().map(|event| event.generation).collect();
             assert!(
                 generations.is_sorted(),
-                "{before} rows, refused {refused}: {generations:?}"
+                "{before} rows, refused {is_refused}: {generations:?}"
             );
             assert!(matches!(
                 events.last().unwrap().kind,
@@ -720,14 +723,14 @@ fn overflow_comes_after_gaps_before_it() {
     }
 }
 
-fn wide() -> RowSchema {
+fn wide_schema() -> RowSchema {
     RowSchema {
         fields: vec![scalar("text", ScalarType::String)],
         branch: None,
     }
 }
 
-fn big(name: &str, generation: u64, bytes: usize) -> Vec<u8> {
+fn large_rows_frame(name: &str, generation: u64, bytes: usize) -> Vec<u8> {
     let row = vec![CellValue::StringCell(StringCell {
         value: "x".repeat(bytes),
     })];
@@ -744,13 +747,13 @@ fn big(name: &str, generation: u64, bytes: usize) -> Vec<u8> {
 #[test]
 fn subscription_buffers_32_mib() {
     let (mut harness, conn) = Harness::connected();
-    harness.subscription_with(conn, "s", 1, wide());
+    harness.subscription_with(conn, "s", 1, wide_schema());
     let near_limit = (4 << 20) - 4096;
     for _ in 0..8 {
-        harness.frame(conn, big("s", 1, near_limit));
+        harness.frame(conn, large_rows_frame("s", 1, near_limit));
         harness.sends_nothing(conn);
     }
-    harness.frame(conn, big("s", 1, 64 << 10));
+    harness.frame(conn, large_rows_frame("s", 1, 64 << 10));
     harness.unsubscribe(conn);
     let events = harness.events();
     assert_eq!(events.len(), 1, "{events:?}");
@@ -761,14 +764,14 @@ fn subscription_buffers_32_mib() {
 #[test]
 fn reading_makes_room() {
     let (mut harness, conn) = Harness::connected();
-    harness.subscription_with(conn, "s", 1, wide());
+    harness.subscription_with(conn, "s", 1, wide_schema());
     let near_limit = (4 << 20) - 4096;
     for _ in 0..20 {
-        harness.frame(conn, big("s", 1, near_limit));
+        harness.frame(conn, large_rows_frame("s", 1, near_limit));
         assert!(matches!(harness.event().kind, EventKind::Rows(_)));
     }
     for round in 0..1000 {
-        harness.frame(conn, big("s", 1, 10));
+        harness.frame(conn, large_rows_frame("s", 1, 10));
         if round >= 100 {
             assert!(matches!(harness.event().kind, EventKind::Rows(_)));
         }
@@ -782,21 +785,24 @@ fn session_limit_evicts_largest_buffer() {
     let (mut harness, conn) = Harness::connected();
     let names: Vec<String> = (0..10).map(|index| format!("s{index}")).collect();
     for (index, name) in names.iter().enumerate() {
-        harness.subscription_with(conn, name, index as u64 + 1, wide());
+        harness.subscription_with(conn, name, index as u64 + 1, wide_schema());
     }
     // s0 holds most, 7.5 MiB; the others 6 MiB each.
     let half = 1 << 19;
     for (index, name) in names.iter().enumerate() {
         for _ in 0..if index == 0 { 15 } else { 12 } {
-            harness.frame(conn, big(name, index as u64 + 1, half));
+            harness.frame(conn, large_rows_frame(name, index as u64 + 1, half));
         }
     }
     for index in [6, 7, 8, 9] {
-        harness.frame(conn, big(&names[index], index as u64 + 1, half));
+        harness.frame(
+            conn,
+            large_rows_frame(&names[index], index as u64 + 1, half),
+        );
     }
     harness.sends_nothing(conn);
     // With frame overhead, the 128th half MiB exceeds the limit.
-    harness.frame(conn, big("s5", 6, half));
+    harness.frame(conn, large_rows_frame("s5", 6, half));
     let (_, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s0");
     harness.sends_nothing(conn);
@@ -817,8 +823,8 @@ fn session_limit_is_never_exceeded() {
     let near_limit = (4 << 20) - 4096;
     for index in 0..40u64 {
         let name = format!("s{index}");
-        harness.subscription_with(conn, &name, index + 1, wide());
-        harness.frame(conn, big(&name, index + 1, near_limit));
+        harness.subscription_with(conn, &name, index + 1, wide_schema());
+        harness.frame(conn, large_rows_frame(&name, index + 1, near_limit));
         for message in harness.all_sent(conn) {
             harness.reply(conn, message.request_id, deleted("whichever", 1));
         }
@@ -838,16 +844,16 @@ fn session_limit_is_never_exceeded() {
 // rule: S-8, S-6
 #[test]
 fn overflowed_subscription_can_be_replaced() {
-    for answered in [true, false] {
-        let (mut harness, conn) = tight();
+    for is_answered in [true, false] {
+        let (mut harness, conn) = small_buffer_harness();
         harness.subscription(conn, "s", 1);
         overrun(&mut harness, conn);
         let (id, _) = harness.unsubscribe(conn);
-        if answered {
+        if is_answered {
             harness.reply(conn, id, deleted("s", 1));
         }
         let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-        if !answered {
+        if !is_answered {
             harness.reply(conn, id, deleted("s", 1));
         }
         for message in harness.all_sent(conn) {
@@ -865,7 +871,7 @@ fn overflowed_subscription_can_be_replaced() {
 #[test]
 fn busy_unsubscribe_is_retried() {
     for overflowed in [false, true] {
-        let (mut harness, conn) = tight();
+        let (mut harness, conn) = small_buffer_harness();
         harness.subscription(conn, "s", 1);
         let mut delete = None;
         if overflowed {
@@ -895,7 +901,7 @@ fn busy_unsubscribe_is_retried() {
 #[test]
 fn invalid_unsubscribe_is_not_retried() {
     for defect in DEFECTS {
-        let (mut harness, conn) = tight();
+        let (mut harness, conn) = small_buffer_harness();
         harness.subscription(conn, "s", 1);
         overrun(&mut harness, conn);
         let (id, _) = harness.unsubscribe(conn);
@@ -1111,15 +1117,15 @@ fn reader_drains_before_end() {
 // rule: S-8, S-7, B-7
 #[test]
 fn dedicated_reader_resumes_after_overflow() {
-    let (mut harness, conn) = tight();
+    let (mut harness, conn) = small_buffer_harness();
     let s = dedicated_reader(&mut harness, conn, "s", 1);
-    let pushed = overrun(&mut harness, conn);
+    let total = overrun(&mut harness, conn);
     let (id, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s");
     harness.reply(conn, id, deleted("s", 1));
     // A reader that does not come back costs the server nothing.
     assert_eq!(harness.quiet(conn, 60 * SEC), []);
-    assert_eq!(dropped(&poll_event(&mut harness, &s)), pushed);
+    assert_eq!(dropped(&poll_event(&mut harness, &s)), total);
     let reader = harness.call(s.clone());
     let (id, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r;");
@@ -1136,13 +1142,13 @@ fn dedicated_reader_resumes_after_overflow() {
 // rule: S-8, L-3
 #[test]
 fn overflow_recovery_waits_for_transaction() {
-    let (mut harness, conn) = tight();
+    let (mut harness, conn) = small_buffer_harness();
     let s = dedicated_reader(&mut harness, conn, "s", 1);
     harness.begin(conn, "t1");
-    let pushed = overrun(&mut harness, conn);
+    let total = overrun(&mut harness, conn);
     let reader = harness.call(s.clone());
     assert!(
-        matches!(harness.result(reader), Ok(CallResult::Event(event)) if dropped(&event) == pushed)
+        matches!(harness.result(reader), Ok(CallResult::Event(event)) if dropped(&event) == total)
     );
     let reader = harness.call(s);
     assert_eq!(harness.quiet(conn, 5 * SEC), []);
@@ -1170,7 +1176,7 @@ fn overflow_recovery_waits_for_transaction() {
 // rule: S-6, S-7
 #[test]
 fn close_is_immediate_locally() {
-    for lost in [false, true] {
+    for is_lost in [false, true] {
         let (mut harness, conn) = Harness::connected();
         let s = dedicated_reader(&mut harness, conn, "s", 1);
         harness.frame(conn, rows("s", 1, 1, 0..1));
@@ -1184,20 +1190,20 @@ fn close_is_immediate_locally() {
         let (id, name) = harness.unsubscribe(conn);
         assert_eq!(name, "s");
         harness.frame(conn, rows("s", 1, 1, 1..2));
-        if lost {
+        if is_lost {
             harness.lose(conn);
             harness.suggest("S");
             let conn = harness.reconnected();
-            let sent = harness.all_sent(conn);
+            let sent_messages = harness.all_sent(conn);
             assert!(
                 matches!(
-                    sent[..],
+                    sent_messages[..],
                     [ClientMessage {
                         request: ClientRequest::SuggestRequest(_),
                         ..
                     }]
                 ),
-                "{sent:?}"
+                "{sent_messages:?}"
             );
         } else {
             harness.reply(conn, id, deleted("s", 1));
@@ -1217,15 +1223,15 @@ fn close_during_reopen() {
         let s = dedicated_reader(&mut harness, conn, "s", 1);
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (reopening, _) = harness.subscribe(conn);
+        let (reopen_id, _) = harness.subscribe(conn);
         harness.close_subscription(subscription_id(&s));
         harness.sends_nothing(conn);
         if opens {
-            harness.reply(conn, reopening, opened("s", 2, numbers()));
+            harness.reply(conn, reopen_id, opened("s", 2, numbers()));
             let (id, _) = harness.unsubscribe(conn);
             harness.reply(conn, id, deleted("s", 2));
         } else {
-            harness.reply(conn, reopening, not_opened("not ready"));
+            harness.reply(conn, reopen_id, not_opened("not ready"));
         }
         assert_eq!(harness.quiet(conn, 60 * SEC), []);
         harness.no_event();
@@ -1242,7 +1248,7 @@ fn field(name: &str, scalar_type: ScalarType, nullable: bool, sensitive: bool) -
     }
 }
 
-fn varied(branched: bool) -> RowSchema {
+fn mixed_schema(branched: bool) -> RowSchema {
     let fixed = RowField {
         field_type: FieldType {
             shape: FieldTypeShape::FixedListFieldType(Box::new(FixedListFieldType {
@@ -1306,7 +1312,7 @@ fn invalid_rows_are_violation() {
         ],
     });
     type Case<'a> = (&'a str, bool, Option<&'a [CellValue]>, Vec<CellValue>);
-    let bad: Vec<Case<'_>> = vec![
+    let invalid_cases: Vec<Case<'_>> = vec![
         ("a key without a branch", false, Some(&key), good_row()),
         ("a branch without a key", true, None, good_row()),
         (
@@ -1362,9 +1368,9 @@ fn invalid_rows_are_violation() {
         ),
         ("a null element", false, None, row_with(3, null_in_list)),
     ];
-    for (name, branched, key, row) in bad {
+    for (name, branched, key, row) in invalid_cases {
         let (mut harness, conn) = Harness::connected();
-        harness.subscription_with(conn, "s", 1, varied(branched));
+        harness.subscription_with(conn, "s", 1, mixed_schema(branched));
         let frame = encode_rows(
             &handle("s", 1),
             &nervix_wire::Dialect::default(),
@@ -1383,7 +1389,7 @@ fn invalid_rows_are_violation() {
     }
     for branched in [false, true] {
         let (mut harness, conn) = Harness::connected();
-        harness.subscription_with(conn, "s", 1, varied(branched));
+        harness.subscription_with(conn, "s", 1, mixed_schema(branched));
         let key = branched.then_some(&key[..]);
         harness.frame(
             conn,
@@ -1408,7 +1414,7 @@ fn invalid_rows_are_violation() {
 #[test]
 fn stale_rows_are_not_validated() {
     let (mut harness, conn) = Harness::connected();
-    harness.subscription_with(conn, "s", 2, varied(false));
+    harness.subscription_with(conn, "s", 2, mixed_schema(false));
     // Of an earlier generation, which had another schema.
     harness.frame(conn, rows("s", 1, 1, 0..1));
     assert!(!harness.is_reset(conn));
@@ -1432,22 +1438,22 @@ fn event_outlives_its_session() {
 #[test]
 fn overflow_unsubscribe_waits_for_same_name_open() {
     for opens in [true, false] {
-        let (mut harness, conn) = tight();
+        let (mut harness, conn) = small_buffer_harness();
         harness.subscription(conn, "s", 1);
-        let deleting = opens.then(|| {
+        let delete_id = opens.then(|| {
             let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-            let (deleting, _) = harness.unsubscribe(conn);
+            let (delete_id, _) = harness.unsubscribe(conn);
             harness.stop(delete, Stop::Deadline);
             harness.error(delete);
-            deleting
+            delete_id
         });
         let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-        let (creating, _) = harness.subscribe(conn);
+        let (create_id, _) = harness.subscribe(conn);
         overrun(&mut harness, conn);
         harness.sends_nothing(conn);
-        if let Some(deleting) = deleting {
-            harness.reply(conn, deleting, deleted("s", 1));
-            harness.reply(conn, creating, opened("s", 2, numbers()));
+        if let Some(delete_id) = delete_id {
+            harness.reply(conn, delete_id, deleted("s", 1));
+            harness.reply(conn, create_id, opened("s", 2, numbers()));
             assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
             assert!(harness.quiet(conn, 5 * SEC).is_empty());
             harness.frame(conn, rows("s", 2, 1, 0..1));
@@ -1456,7 +1462,7 @@ fn overflow_unsubscribe_waits_for_same_name_open() {
                 .iter()
                 .any(|event| event.generation == 2 && matches!(event.kind, EventKind::Rows(_))));
         } else {
-            harness.reply(conn, creating, not_opened("s is there"));
+            harness.reply(conn, create_id, not_opened("s is there"));
             assert_eq!(harness.outcome(create).disposition, Disposition::Failed);
             let (_, name) = harness.unsubscribe(conn);
             assert_eq!(name, "s", "the one that overflowed is deleted then");
@@ -1467,31 +1473,31 @@ fn overflow_unsubscribe_waits_for_same_name_open() {
 // rule: S-7, S-8
 #[test]
 fn replaced_subscription_is_not_reopened() {
-    for late in [false, true] {
+    for is_late in [false, true] {
         let (mut harness, conn) = Harness::connected();
         harness.subscription(conn, "s", 1);
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (mut reopening, _) = harness.subscribe(conn);
-        let (create, ..) = if late {
-            harness.reply(conn, reopening, not_opened("no relay r"));
+        let (mut reopen_id, _) = harness.subscribe(conn);
+        let (create, ..) = if is_late {
+            harness.reply(conn, reopen_id, not_opened("no relay r"));
             let create = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-            let (creating, _) = harness.subscribe(conn);
+            let (create_id, _) = harness.subscribe(conn);
             assert!(
                 harness.quiet(conn, SEC).is_empty(),
                 "it would take the name before its answer is there"
             );
-            reopening = creating;
+            reopen_id = create_id;
             create
         } else {
             harness.execute("CREATE SUBSCRIPTION s TO r2;")
         };
-        if late {
-            harness.reply(conn, reopening, opened("s", 2, numbers()));
+        if is_late {
+            harness.reply(conn, reopen_id, opened("s", 2, numbers()));
         } else {
-            let (creating, _) = harness.subscribe(conn);
-            harness.reply(conn, creating, opened("s", 2, numbers()));
-            harness.reply(conn, reopening, not_opened("s exists"));
+            let (create_id, _) = harness.subscribe(conn);
+            harness.reply(conn, create_id, opened("s", 2, numbers()));
+            harness.reply(conn, reopen_id, not_opened("s exists"));
         }
         assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
         let requests = harness.quiet(conn, 8 * SEC);
@@ -1522,10 +1528,10 @@ fn delete_during_open() {
         if opens {
             harness.reply(conn, opening, opened("s", 1, numbers()));
             harness.frame(conn, rows("s", 1, 1, 0..1));
-            let (deleting, name) = harness.unsubscribe(conn);
+            let (delete_id, name) = harness.unsubscribe(conn);
             assert_eq!(name, "s");
             harness.sends_nothing(conn);
-            harness.reply(conn, deleting, deleted("s", 1));
+            harness.reply(conn, delete_id, deleted("s", 1));
             assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
         } else {
             harness.reply(conn, opening, not_opened("no relay r"));
@@ -1559,8 +1565,8 @@ fn delete_targets_pending_replacement() {
     harness.sends_nothing(conn);
     harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
     harness.reply(conn, opening, opened("s", 2, numbers()));
-    let (deleting, _) = harness.unsubscribe(conn);
-    harness.reply(conn, deleting, deleted("s", 2));
+    let (delete_id, _) = harness.unsubscribe(conn);
+    harness.reply(conn, delete_id, deleted("s", 2));
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     harness.events();
     harness.frame(conn, rows("s", 2, 1, 0..1));
@@ -1588,7 +1594,7 @@ fn retired_exchange_rows_are_ignored() {
     // Generations are per connection, and the schema may differ on the new one.
     let (opening, _) = harness.subscribe(next);
     harness.frame(conn, rows("s", 1, 1, 0..1));
-    harness.reply(next, opening, opened("s", 1, varied(false)));
+    harness.reply(next, opening, opened("s", 1, mixed_schema(false)));
     harness.complete(next, call, &reference);
     harness.frame(conn, rows("s", 1, 1, 1..2));
     harness.frame(conn, delivery_lost("s", 1, 4));
@@ -1639,7 +1645,7 @@ fn pending_delete_completes_on_redirect() {
     harness.producer(conn);
     harness.frame(conn, rows("s", 1, 1, 0..1));
     let (delete, execution, _) = harness.execute("DELETE SUBSCRIPTION s;");
-    let (deleting, _) = harness.unsubscribe(conn);
+    let (delete_id, _) = harness.unsubscribe(conn);
     harness.stop(delete, Stop::Cancelled);
     harness.fails(delete, ErrorKind::Cancelled);
     let (next, call, reference) = harness.redirected(conn, "http://b:2");
@@ -1657,7 +1663,7 @@ fn pending_delete_completes_on_redirect() {
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     // The name is free, regardless of the retired connection's reply.
     harness.subscription(next, "s", 1);
-    harness.reply(conn, deleting, deleted("s", 1));
+    harness.reply(conn, delete_id, deleted("s", 1));
     harness.frame(next, rows("s", 1, 1, 5..6));
     assert_eq!(offsets(&harness.event()), [5]);
     harness.sends_nothing(next);
@@ -1710,13 +1716,13 @@ fn duplicate_generation_is_violation() {
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "u", 1);
     harness.lose(conn);
-    let reported = harness.events();
-    assert_eq!(reported.len(), 2, "{reported:?}");
+    let reported_events = harness.events();
+    assert_eq!(reported_events.len(), 2, "{reported_events:?}");
     harness.call(Call::NextEvent);
     let conn = harness.reconnected();
-    for answered in ["s", "u"] {
+    for answered_name in ["s", "u"] {
         let (opening, subscribe) = harness.subscribe(conn);
-        assert!(subscribe.statement.contains(answered));
+        assert!(subscribe.statement.contains(answered_name));
         assert!(!harness.is_reset(conn));
         harness.reply(conn, opening, opened("s", 2, numbers()));
     }

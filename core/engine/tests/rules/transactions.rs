@@ -12,7 +12,7 @@ use crate::harness::Harness;
 
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
-fn holding() -> (Harness, ConnId) {
+fn harness_in_transaction() -> (Harness, ConnId) {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     (harness, conn)
@@ -88,7 +88,7 @@ fn append_carries_newest_position() {
 // rule: X-2
 #[test]
 fn position_follows_reported_status() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     harness.append(conn, "t", 1);
     // A failure that reports no status, one that reports the same, and a completion without one.
     run(&mut harness, conn, CREATE, |reference| {
@@ -105,12 +105,12 @@ fn position_follows_reported_status() {
 // rule: X-1, F-8
 #[test]
 fn begin_without_open_transaction_is_violation() {
-    let ended = [
+    let end_states = [
         None,
         Some(TransactionState::TransactionCommitted),
         Some(TransactionState::TransactionExpired),
     ];
-    for state in ended {
+    for state in end_states {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute("BEGIN;");
         let (id, _) = harness.command(conn);
@@ -123,8 +123,8 @@ fn begin_without_open_transaction_is_violation() {
         // It may have begun, and is asked about again.
         assert!(harness.is_waiting(call));
         let conn = harness.reconnected();
-        let (id, again) = harness.command(conn);
-        assert_eq!(again.execution_reference, reference);
+        let (id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request.execution_reference, reference);
         harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
         harness.outcome(call);
         assert!(is_held(&mut harness));
@@ -134,7 +134,7 @@ fn begin_without_open_transaction_is_violation() {
 // rule: X-3, F-8
 #[test]
 fn append_to_wrong_transaction_is_violation() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
     harness.reply(conn, id, appended(&reference, "other", 1, 9));
@@ -145,7 +145,7 @@ fn append_to_wrong_transaction_is_violation() {
 // rule: X-3
 #[test]
 fn append_reports_admission() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         appended(reference, "t", 1, 9)
     });
@@ -166,7 +166,7 @@ fn append_reports_admission() {
 // rule: X-2, L-2, E-7
 #[test]
 fn multiple_statements_share_one_request() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let query = "CREATE SCHEMA a (b I64); CREATE SCHEMA c (d I64);";
     let (call, _, reference) = harness.execute(query);
     let (id, command) = harness.command(conn);
@@ -186,12 +186,12 @@ fn multiple_statements_share_one_request() {
     }
     harness.reply(conn, id, body);
     let outcome = harness.outcome(call);
-    let reported: Vec<_> = outcome
+    let statement_results: Vec<_> = outcome
         .statements
         .iter()
         .map(|statement| (statement.message.as_str(), statement.already_existed))
         .collect();
-    assert_eq!(reported, [("0", false), ("1", true)]);
+    assert_eq!(statement_results, [("0", false), ("1", true)]);
     assert_eq!(
         harness.append(conn, "t", 3).expected_transaction_position,
         Some(2)
@@ -201,7 +201,7 @@ fn multiple_statements_share_one_request() {
 // rule: X-4
 #[test]
 fn commit_carries_preview_of_last_append() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     for (accepted, basis) in [(1, 5), (2, 6)] {
         run(&mut harness, conn, CREATE, |reference| {
             appended(reference, "t", accepted, basis)
@@ -225,13 +225,13 @@ fn commit_carries_preview_of_last_append() {
 // rule: X-4, E-6
 #[test]
 fn stale_preview_is_not_refreshed() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     run(&mut harness, conn, CREATE, |reference| {
         appended(reference, "t", 1, 5)
     });
     let current = preview("t", 1, 77);
     for _ in 0..2 {
-        let (commit, reported) = run(&mut harness, conn, "COMMIT;", |reference| {
+        let (commit, reported_outcome) = run(&mut harness, conn, "COMMIT;", |reference| {
             bound(
                 outcome(
                     reference,
@@ -246,7 +246,7 @@ fn stale_preview_is_not_refreshed() {
             )
         });
         assert_ne!(commit.expected_preview.as_ref(), Some(&current));
-        assert_eq!(reported.disposition, Disposition::PreviewStale);
+        assert_eq!(reported_outcome.disposition, Disposition::PreviewStale);
         harness.pass(5 * SEC);
         harness.sends_nothing(conn);
         assert!(is_held(&mut harness), "the transaction stays open");
@@ -274,14 +274,14 @@ fn commit_uses_matching_inspection_preview() {
         ("u", 2, 2, 5),
         ("u", 1, 1, 5),
     ] {
-        let (mut harness, conn) = holding();
+        let (mut harness, conn) = harness_in_transaction();
         harness.append(conn, "t", 1);
         run(&mut harness, conn, CREATE, |reference| {
             appended(reference, "t", 2, 5)
         });
         let (describe, _) = run(&mut harness, conn, "DESCRIBE TRANSACTION;", |reference| {
-            let reported = inspected(reference, transaction(id, accepted), position, 7);
-            bound(reported, transaction("t", 2))
+            let reported_outcome = inspected(reference, transaction(id, accepted), position, 7);
+            bound(reported_outcome, transaction("t", 2))
         });
         assert_eq!(describe.expected_preview, None);
         let (commit, _) = run(
@@ -303,7 +303,7 @@ fn commit_uses_matching_inspection_preview() {
 // rule: X-4
 #[test]
 fn empty_commit_has_no_preview() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (commit, _) = run(
         &mut harness,
         conn,
@@ -328,7 +328,7 @@ fn empty_commit_has_no_preview() {
 // rule: X-5, E-2, E-3
 #[test]
 fn commit_survives_interruptions() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute("COMMIT;");
     let (id, first) = harness.command(conn);
@@ -341,10 +341,10 @@ fn commit_survives_interruptions() {
             transaction_in("t", TransactionState::TransactionCommitting, 1),
         ),
     );
-    let again = harness.quiet(conn, 2 * SEC);
-    assert_eq!(again.len(), 1, "{again:?}");
+    let resent_messages = harness.quiet(conn, 2 * SEC);
+    assert_eq!(resent_messages.len(), 1, "{resent_messages:?}");
     assert_eq!(
-        again[0].request,
+        resent_messages[0].request,
         ClientRequest::CommandRequest(first.clone())
     );
     assert!(harness.is_waiting(call));
@@ -364,8 +364,8 @@ fn commit_survives_interruptions() {
         )),
     );
     assert!(harness.is_waiting(call));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(
         conn,
         id,
@@ -380,7 +380,7 @@ fn commit_survives_interruptions() {
 // rule: X-6, E-2, E-6, D-5
 #[test]
 fn detached_transaction_is_reattached() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute(CREATE);
     let (id, first) = harness.command(conn);
@@ -390,9 +390,9 @@ fn detached_transaction_is_reattached() {
     assert_eq!(id, "t");
     harness.sends_nothing(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
-    assert_eq!(same.expected_transaction_position, Some(1));
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
+    assert_eq!(resent_request.expected_transaction_position, Some(1));
     harness.reply(conn, id, appended(&reference, "t", 2, 1));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     assert_eq!(
@@ -404,7 +404,7 @@ fn detached_transaction_is_reattached() {
 // rule
 #[test]
 fn reattach_keeps_command_position() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
     harness.lose(conn);
@@ -413,8 +413,8 @@ fn reattach_keeps_command_position() {
     // It was accepted, and its outcome lost.
     harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
     assert!(harness.is_waiting(call), "not inferred from a count (X-3)");
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first, "its original position");
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first, "its original position");
     harness.reply(conn, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
     assert_eq!(
@@ -426,20 +426,24 @@ fn reattach_keeps_command_position() {
 // rule: X-6, L-1
 #[test]
 fn domain_of_attached_transaction_is_adopted() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, first) = harness.command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
     harness.pass(2 * SEC);
     let (attach, _) = harness.transaction_attach(conn);
-    let moved = |accepted| TransactionStatus {
+    let other_domain_status = |accepted| TransactionStatus {
         domain: "other".into(),
         ..transaction("t", accepted)
     };
-    harness.reply(conn, attach, transaction_attached(moved(0)));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first, "repeated unchanged");
-    harness.reply(conn, id, bound(appended(&reference, "t", 1, 1), moved(1)));
+    harness.reply(conn, attach, transaction_attached(other_domain_status(0)));
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first, "repeated unchanged");
+    harness.reply(
+        conn,
+        id,
+        bound(appended(&reference, "t", 1, 1), other_domain_status(1)),
+    );
     harness.outcome(call);
     let next = harness.append(conn, "t", 2);
     assert_eq!(next.domain.as_deref(), Some("other"));
@@ -471,7 +475,7 @@ fn commands_recover_after_failed_attach() {
         transaction_attach_failed(),
     ];
     for answer in answers {
-        let (mut harness, conn) = holding();
+        let (mut harness, conn) = harness_in_transaction();
         let (call, _, reference) = harness.execute(CREATE);
         let (_, first) = harness.command(conn);
         harness.lose(conn);
@@ -479,8 +483,8 @@ fn commands_recover_after_failed_attach() {
         let (attach, _) = harness.transaction_attach(conn);
         harness.reply(conn, attach, answer);
         assert!(harness.is_waiting(call), "its state is not its outcome");
-        let (id, same) = harness.command(conn);
-        assert_eq!(same, first);
+        let (id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, first);
         harness.reply(conn, id, command_failed(&reference, "never admitted"));
         let outcome = harness.outcome(call);
         assert_eq!(
@@ -494,7 +498,7 @@ fn commands_recover_after_failed_attach() {
 // rule: X-6, E-6
 #[test]
 fn finished_transaction_is_not_reattached() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, first) = harness.command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
@@ -502,8 +506,8 @@ fn finished_transaction_is_not_reattached() {
     let (attach, _) = harness.transaction_attach(conn);
     let finished = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, attach, transaction_finished(finished));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
     harness.outcome(call);
     assert_lost(&mut harness, conn);
@@ -512,7 +516,7 @@ fn finished_transaction_is_not_reattached() {
 // rule: X-6, D-4
 #[test]
 fn repeated_detach_is_rate_limited() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     let start = harness.now;
     let mut commands = 0;
@@ -541,7 +545,7 @@ fn repeated_detach_is_rate_limited() {
 // rule: X-7
 #[test]
 fn session_end_resets_connection() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     harness.shut_down();
     assert!(harness.is_reset(conn));
     harness.sends_nothing(conn);
@@ -550,7 +554,7 @@ fn session_end_resets_connection() {
 // rule: X-8, SM-3
 #[test]
 fn expired_transaction_is_lost() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         bound(
             command_failed(reference, "the transaction expired"),
@@ -579,15 +583,15 @@ fn queued_commands_fail_after_expiry() {
         TransactionState::TransactionReverted,
         TransactionState::TransactionCommitted,
     ] {
-        let (mut harness, conn) = holding();
+        let (mut harness, conn) = harness_in_transaction();
         let (first, _, reference) = harness.execute(CREATE);
         let (id, _) = harness.command(conn);
         // Queued while the client still considers the transaction open.
         let (second, ..) = harness.execute("CREATE SCHEMA other (a I64);");
         let (third, ..) = harness.execute("COMMIT;");
         let finished = transaction_in("t", state, 0);
-        let reported = bound(command_failed(&reference, "it is over"), finished.clone());
-        harness.reply(conn, id, reported);
+        let reported_outcome = bound(command_failed(&reference, "it is over"), finished.clone());
+        harness.reply(conn, id, reported_outcome);
         assert_eq!(harness.outcome(first).disposition, Disposition::Failed);
         for call in [second, third] {
             let outcome = harness.outcome(call);
@@ -621,8 +625,8 @@ fn recovered_begin_rebinds_lost_transaction() {
     harness.reply(conn, attach, transaction_attach_failed());
     assert!(harness.outcome(waiting).decided_locally);
     let call = harness.call(Call::Execute(execution));
-    let (id, again) = harness.command(conn);
-    assert_eq!(again, begin);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, begin);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     assert!(is_held(&mut harness));
@@ -633,40 +637,40 @@ fn recovered_begin_rebinds_lost_transaction() {
 // rule: E-3, E-6, X-6
 #[test]
 fn dropped_transaction_outcome_is_not_cached() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, execution, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
     let (attach, _) = harness.transaction_attach(conn);
     harness.reply(conn, attach, transaction_attach_failed());
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.reply(conn, id, unknown(&reference));
     harness.fails(call, ErrorKind::Cancelled);
     let (leave, ..) = harness.execute("REVERT;");
     assert!(harness.outcome(leave).decided_locally);
-    let again = harness.call(Call::Execute(execution));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let retry = harness.call(Call::Execute(execution));
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, detached(&reference, "t"));
-    harness.fails(again, ErrorKind::Uncertain);
+    harness.fails(retry, ErrorKind::Uncertain);
     // Once the transaction is over, the server knows.
-    let again = harness.call(Call::Execute(execution));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let retry = harness.call(Call::Execute(execution));
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
-    assert_eq!(harness.outcome(again).disposition, Disposition::Failed);
-    let again = harness.call(Call::Execute(execution));
-    assert_eq!(harness.outcome(again).message, "never admitted");
+    assert_eq!(harness.outcome(retry).disposition, Disposition::Failed);
+    let retry = harness.call(Call::Execute(execution));
+    assert_eq!(harness.outcome(retry).message, "never admitted");
 }
 
 // rule: E-6, SM-3
 #[test]
 fn taken_over_transaction_is_not_reattached() {
-    let (mut harness, conn) = holding();
-    let (_, reported) = run(&mut harness, conn, CREATE, |reference| {
+    let (mut harness, conn) = harness_in_transaction();
+    let (_, reported_outcome) = run(&mut harness, conn, CREATE, |reference| {
         outcome(
             reference,
             OutcomeOrigin::Executed,
@@ -676,28 +680,31 @@ fn taken_over_transaction_is_not_reattached() {
             "taken over",
         )
     });
-    assert_eq!(reported.disposition, Disposition::TransactionTakenOver);
-    let (later, ..) = harness.execute(CREATE);
-    let later = harness.outcome(later);
-    assert!(later.decided_locally);
-    assert_eq!(later.disposition, Disposition::TransactionTakenOver);
+    assert_eq!(
+        reported_outcome.disposition,
+        Disposition::TransactionTakenOver
+    );
+    let (later_call, ..) = harness.execute(CREATE);
+    let later_call = harness.outcome(later_call);
+    assert!(later_call.decided_locally);
+    assert_eq!(later_call.disposition, Disposition::TransactionTakenOver);
     assert_eq!(harness.quiet(conn, 10 * SEC), []);
     harness.lose(conn);
     harness.suggest("S");
     let conn = harness.reconnected();
     harness.pass(SEC);
-    let sent = harness.all_sent(conn);
+    let sent_messages = harness.all_sent(conn);
     assert!(
         matches!(
-            &sent[..],
+            &sent_messages[..],
             [ClientMessage {
                 request: ClientRequest::SuggestRequest(_),
                 ..
             }]
         ),
-        "{sent:?}"
+        "{sent_messages:?}"
     );
-    harness.reply(conn, sent[0].request_id, suggestions(&["x"]));
+    harness.reply(conn, sent_messages[0].request_id, suggestions(&["x"]));
     assert_lost(&mut harness, conn);
     // A new one may be begun at once, too.
     harness.begin(conn, "u");
@@ -710,8 +717,8 @@ fn taken_over_transaction_is_not_reattached() {
 // rule: E-6
 #[test]
 fn position_conflict_is_not_retried() {
-    let (mut harness, conn) = holding();
-    let (_, reported) = run(&mut harness, conn, CREATE, |reference| {
+    let (mut harness, conn) = harness_in_transaction();
+    let (_, reported_outcome) = run(&mut harness, conn, CREATE, |reference| {
         bound(
             outcome(
                 reference,
@@ -725,7 +732,7 @@ fn position_conflict_is_not_retried() {
         )
     });
     assert_eq!(
-        reported.disposition,
+        reported_outcome.disposition,
         Disposition::ExecutionReferenceConflict
     );
     harness.pass(10 * SEC);
@@ -748,28 +755,28 @@ fn commit_and_revert_end_transaction() {
         ),
     ];
     for (query, state) in ends {
-        let (mut harness, conn) = holding();
-        let failed = matches!(state, TransactionState::TransactionFailed(_));
+        let (mut harness, conn) = harness_in_transaction();
+        let is_failed = matches!(state, TransactionState::TransactionFailed(_));
         let (_, outcome) = run(&mut harness, conn, query, |reference| {
-            let body = if failed {
+            let body = if is_failed {
                 command_failed(reference, "no")
             } else {
                 completed(reference)
             };
             bound(body, transaction_in("t", state, 1))
         });
-        assert_eq!(outcome.disposition == Disposition::Failed, failed);
+        assert_eq!(outcome.disposition == Disposition::Failed, is_failed);
         assert!(!is_held(&mut harness), "{query}");
     }
     // A completed end without a status also ends it.
     for query in ["COMMIT;", "REVERT;"] {
-        let (mut harness, conn) = holding();
+        let (mut harness, conn) = harness_in_transaction();
         run(&mut harness, conn, query, completed);
         assert!(!is_held(&mut harness), "{query}");
     }
     // A failed end leaves it open.
     for query in ["COMMIT;", "REVERT;"] {
-        let (mut harness, conn) = holding();
+        let (mut harness, conn) = harness_in_transaction();
         run(&mut harness, conn, query, |reference| {
             bound(command_failed(reference, "not now"), transaction("t", 0))
         });
@@ -781,8 +788,8 @@ fn commit_and_revert_end_transaction() {
 #[test]
 fn failed_end_without_status_reattaches() {
     for query in ["COMMIT;", "REVERT;"] {
-        for over in [false, true] {
-            let (mut harness, conn) = holding();
+        for is_finished in [false, true] {
+            let (mut harness, conn) = harness_in_transaction();
             let (_, outcome) = run(&mut harness, conn, query, |reference| {
                 command_failed(reference, "no transaction")
             });
@@ -790,14 +797,14 @@ fn failed_end_without_status_reattaches() {
             harness.pass(SEC);
             let (attach, id) = harness.transaction_attach(conn);
             assert_eq!(id, "t");
-            let answer = if over {
+            let answer = if is_finished {
                 let state = TransactionState::TransactionExpired;
                 transaction_finished(transaction_in("t", state, 0))
             } else {
                 transaction_attached(transaction("t", 0))
             };
             harness.reply(conn, attach, answer);
-            assert_eq!(is_held(&mut harness), !over);
+            assert_eq!(is_held(&mut harness), !is_finished);
         }
     }
 }
@@ -927,7 +934,7 @@ fn restoration_order() {
     let next = harness.call(Call::NextDelivery(consumer));
     let submit = harness.call(Call::Submit(producer, content(1)));
     let conn = harness.reconnected();
-    let mut seen = Vec::new();
+    let mut request_order = Vec::new();
     for _ in 0..50 {
         for message in harness.quiet(conn, 0) {
             let id = message.request_id;
@@ -952,14 +959,14 @@ fn restoration_order() {
                 other => panic!("{other:?}"),
             };
             if !label.is_empty() {
-                seen.push(label);
+                request_order.push(label);
             }
             harness.reply(conn, id, body);
         }
         harness.pass(20 * MS);
     }
     assert_eq!(
-        seen,
+        request_order,
         [
             "clock",
             "subscription",
@@ -1016,17 +1023,17 @@ fn restoration_retries_wait_for_transaction() {
         "COMMIT;",
         finished(TransactionState::TransactionCommitted),
     );
-    let mut seen = Vec::new();
+    let mut request_order = Vec::new();
     for message in harness.quiet(conn, 30 * SEC) {
-        seen.push(match message.request {
+        request_order.push(match message.request {
             ClientRequest::AttachDomainClockRequest(_) => "clock",
             ClientRequest::SubscribeRequest(_) => "subscription",
             other => panic!("{other:?}"),
         });
     }
-    seen.sort_unstable();
-    seen.dedup();
-    assert_eq!(seen, ["clock", "subscription"]);
+    request_order.sort_unstable();
+    request_order.dedup();
+    assert_eq!(request_order, ["clock", "subscription"]);
 }
 
 // rule: L-3, S-8
@@ -1112,7 +1119,7 @@ fn redirect_reattaches_before_retry() {
     let (next, origin) = harness.opened();
     assert_eq!(origin, "http://b:2");
     harness.greet(next);
-    let mut seen = Vec::new();
+    let mut request_order = Vec::new();
     for _ in 0..20 {
         for message in harness.quiet(next, 0) {
             let id = message.request_id;
@@ -1131,12 +1138,15 @@ fn redirect_reattaches_before_retry() {
                 }
                 other => panic!("{other:?}"),
             };
-            seen.push(label);
+            request_order.push(label);
             harness.reply(next, id, body);
         }
         harness.pass(20 * MS);
     }
-    assert_eq!(seen, ["clock", "subscription", "transaction", "command"]);
+    assert_eq!(
+        request_order,
+        ["clock", "subscription", "transaction", "command"]
+    );
     harness.outcome(call);
     // On the session that it left nothing L-3 forbids was sent either.
     harness.sends_nothing(conn);
@@ -1146,7 +1156,7 @@ fn redirect_reattaches_before_retry() {
 // rule: D-1, X-6
 #[test]
 fn attach_is_redirected_too() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
     harness.lose(conn);
@@ -1165,7 +1175,7 @@ fn attach_is_redirected_too() {
     harness.sends_nothing(next);
     // A redirect without a leader backs off and retries.
     harness.reply(next, attach, transaction_attach_redirect(None));
-    let mut repeated = false;
+    let mut is_repeated = false;
     let mut last = next;
     for _ in 0..400 {
         harness.pass(20 * MS);
@@ -1178,7 +1188,7 @@ fn attach_is_redirected_too() {
                 matches!(message.request, ClientRequest::AttachTransactionRequest(_)),
                 "{message:?}"
             );
-            repeated = true;
+            is_repeated = true;
             harness.reply(
                 last,
                 message.request_id,
@@ -1187,10 +1197,10 @@ fn attach_is_redirected_too() {
             break;
         }
     }
-    assert!(repeated);
+    assert!(is_repeated);
     harness.pass(5 * SEC);
-    let (id, same) = harness.command(last);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(last);
+    assert_eq!(resent_request, first);
     harness.reply(last, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
 }
@@ -1198,12 +1208,12 @@ fn attach_is_redirected_too() {
 // rule: E-2, X-2, X-4
 #[test]
 fn position_and_preview_are_fixed_at_first_send() {
-    let (mut harness, conn) = holding();
-    let (early, early_reference) = harness.prepare(CREATE);
+    let (mut harness, conn) = harness_in_transaction();
+    let (early_execution, early_reference) = harness.prepare(CREATE);
     let (commit, commit_reference) = harness.prepare("COMMIT;");
     harness.append(conn, "t", 1);
     // The position is taken when sending, not when preparing.
-    let call = harness.call(Call::Execute(early));
+    let call = harness.call(Call::Execute(early_execution));
     let (id, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
     harness.reply(conn, id, appended(&early_reference, "t", 2, 4));
@@ -1217,8 +1227,8 @@ fn position_and_preview_are_fixed_at_first_send() {
         conn = harness.reconnected();
         let (attach, _) = harness.transaction_attach(conn);
         harness.reply(conn, attach, transaction_attached(transaction("t", 9)));
-        let (_, same) = harness.command(conn);
-        assert_eq!(same, first);
+        let (_, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, first);
     }
     harness.lose(conn);
     conn = harness.reconnected();
@@ -1241,8 +1251,8 @@ fn lost_begin_is_recovered() {
     let (_, first) = harness.command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     harness.outcome(call);
     assert!(is_held(&mut harness));
@@ -1277,7 +1287,7 @@ fn lost_begin_is_recovered() {
 // rule: X-6, D-6, T-8
 #[test]
 fn unanswered_attach_ends_connection() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
     harness.lose(conn);
@@ -1296,7 +1306,7 @@ fn unanswered_attach_ends_connection() {
 // rule: X-6, C-6
 #[test]
 fn busy_attach_is_retried() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
     harness.lose(conn);
@@ -1319,7 +1329,7 @@ fn busy_attach_is_retried() {
 // rule: X-6, F-8
 #[test]
 fn attach_to_wrong_transaction_is_violation() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
@@ -1333,7 +1343,7 @@ fn attach_to_wrong_transaction_is_violation() {
 // rule: X-6, D-5
 #[test]
 fn reattach_without_pending_command() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     harness.lose(conn);
     let suggest: CallId = harness.suggest("S");
     let conn = harness.reconnected();
@@ -1371,11 +1381,11 @@ fn reattach_waits_for_all_subscriptions() {
     harness.lose(conn);
     let conn = harness.reconnected();
     let mut opening = 0;
-    let mut over = Vec::new();
+    let mut finished_steps = Vec::new();
     for _ in 0..200 {
-        let sent = harness.quiet(conn, 0);
+        let sent_messages = harness.quiet(conn, 0);
         let mut answers = Vec::new();
-        for message in sent {
+        for message in sent_messages {
             let body = match message.request {
                 ClientRequest::SubscribeRequest(subscribe) => {
                     opening += 1;
@@ -1383,12 +1393,12 @@ fn reattach_waits_for_all_subscriptions() {
                     opened(&name, 2, numbers())
                 }
                 ClientRequest::AttachTransactionRequest(_) => {
-                    over.push("transaction");
+                    finished_steps.push("transaction");
                     assert_eq!(opening, 70, "before every subscription was sent");
                     transaction_attached(transaction("t", 0))
                 }
                 ClientRequest::CommandRequest(_) => {
-                    over.push("command");
+                    finished_steps.push("command");
                     appended(&reference, "t", 1, 1)
                 }
                 other => panic!("{other:?}"),
@@ -1401,13 +1411,13 @@ fn reattach_waits_for_all_subscriptions() {
         }
         harness.pass(MS);
     }
-    assert_eq!(over, ["transaction", "command"]);
+    assert_eq!(finished_steps, ["transaction", "command"]);
     harness.outcome(call);
 }
 
 /// A command that was sent in transaction `t` and abandoned, and a session that holds `u` since.
 fn holding_another() -> (Harness, ConnId, nervix_engine::ExecutionId, String) {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, append, reference) = harness.execute(CREATE);
     harness.command(conn);
     harness.stop(call, nervix_engine::Stop::Cancelled);
@@ -1469,7 +1479,7 @@ fn outside_command_does_not_join_transaction() {
 // rule: X-1, SM-3
 #[test]
 fn nested_begin_stays_in_transaction() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute("BEGIN;");
     let (_, first) = harness.command(conn);
@@ -1478,8 +1488,8 @@ fn nested_begin_stays_in_transaction() {
     let conn = harness.reconnected();
     let (attach, _) = harness.transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(
         conn,
         id,
@@ -1499,7 +1509,7 @@ fn nested_begin_stays_in_transaction() {
 // rule
 #[test]
 fn nested_begin_after_expiry_may_start_transaction() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute("BEGIN;");
     let (_, first) = harness.command(conn);
     harness.lose(conn);
@@ -1507,8 +1517,8 @@ fn nested_begin_after_expiry_may_start_transaction() {
     let (attach, _) = harness.transaction_attach(conn);
     let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, attach, transaction_finished(expired));
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(
         conn,
         id,
@@ -1522,7 +1532,7 @@ fn nested_begin_after_expiry_may_start_transaction() {
 #[test]
 fn other_domain_command_is_refused() {
     let (mut harness, conn) = Harness::connected();
-    let early: Vec<_> = [CREATE, "BEGIN;", "COMMIT;", "REVERT;"]
+    let early_executions: Vec<_> = [CREATE, "BEGIN;", "COMMIT;", "REVERT;"]
         .map(|query| harness.prepare(query).0)
         .into();
     let (read, read_reference) = harness.prepare("SHOW CLUSTER STATUS;");
@@ -1534,7 +1544,7 @@ fn other_domain_command_is_refused() {
     status.domain = "e".into();
     harness.reply(conn, id, bound(completed(&reference), status));
     harness.outcome(call);
-    for execution in early {
+    for execution in early_executions {
         let call = harness.call(Call::Execute(execution));
         let outcome = harness.outcome(call);
         assert!(outcome.decided_locally, "{outcome:?}");
@@ -1574,7 +1584,7 @@ fn commands_wait_for_abandoned_begin() {
 // rule: X-2
 #[test]
 fn abandoned_append_is_awaited_before_next() {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, _, first) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
     harness.stop(call, nervix_engine::Stop::Deadline);
@@ -1653,8 +1663,8 @@ fn uncertain_begin_is_retried_despite_status() {
     harness.reply(conn, id, bound(unknown(&reference), transaction("t", 0)));
     assert!(harness.is_waiting(call));
     harness.pass(5 * SEC);
-    let (id, again) = harness.command(conn);
-    assert_eq!(again, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     assert!(is_held(&mut harness));
@@ -1695,7 +1705,7 @@ fn recovered_status_does_not_rewind_position() {
 // rule: T-6, X-6
 #[test]
 fn malformed_attach_is_not_resent() {
-    for (code, again) in [(11, false), (13, false), (14, true)] {
+    for (code, is_resent) in [(11, false), (13, false), (14, true)] {
         let (mut harness, conn) = Harness::connected();
         harness.begin(conn, "t");
         harness.lose(conn);
@@ -1706,7 +1716,7 @@ fn malformed_attach_is_not_resent() {
         let message = "no good".into();
         harness.close(conn, Cause::Status { code, message });
         let conn = harness.reconnected();
-        if again {
+        if is_resent {
             harness.transaction_attach(conn);
             continue;
         }
@@ -1789,8 +1799,8 @@ fn reattach_waits_for_all_restorations() {
     harness.command(conn);
     harness.lose(conn);
     for consumer in consumers {
-        let reported = harness.call(Call::NextDelivery(consumer));
-        harness.fails(reported, ErrorKind::Interrupted);
+        let delivery_call = harness.call(Call::NextDelivery(consumer));
+        harness.fails(delivery_call, ErrorKind::Interrupted);
         harness.call(Call::NextDelivery(consumer));
     }
     let conn = harness.reconnected();
@@ -1840,7 +1850,7 @@ fn reattach_waits_for_all_restorations() {
 /// Sets up two unknown outcomes: a command of a finished transaction, and a later BEGIN.
 fn with_a_begin_of_unknown_outcome() -> (Harness, ConnId, [(nervix_engine::ExecutionId, String); 2])
 {
-    let (mut harness, conn) = holding();
+    let (mut harness, conn) = harness_in_transaction();
     let (call, append, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
     harness.reply(conn, id, unknown(&reference));
@@ -1914,7 +1924,7 @@ fn uncertain_begin_on_lost_exchange_does_not_block() {
 }
 
 /// A session that holds transaction `t`, and the BEGIN of that.
-fn begun() -> (Harness, ConnId, ExecutionId) {
+fn harness_after_begin() -> (Harness, ConnId, ExecutionId) {
     let (mut harness, conn) = Harness::connected();
     let (call, begin, reference) = harness.execute("BEGIN;");
     let (id, _) = harness.command(conn);
@@ -1936,18 +1946,18 @@ fn reverted(harness: &mut Harness, conn: ConnId) -> String {
 // rule: X-1, L-3
 #[test]
 fn abandoned_transaction_is_reverted_first() {
-    let (mut harness, conn, begin) = begun();
+    let (mut harness, conn, begin) = harness_after_begin();
     assert_eq!(
         harness.engine.transaction_binding(begin),
         TransactionBinding::Bound
     );
-    let (append, _, appending) = harness.execute(CREATE);
+    let (append, _, append_reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
     harness.abandon(begin);
     let (call, _, reference) = harness.execute(CREATE);
     harness.sends_nothing(conn);
     // The in-flight command completes first.
-    harness.reply(conn, id, appended(&appending, "t", 1, 1));
+    harness.reply(conn, id, appended(&append_reference, "t", 1, 1));
     harness.outcome(append);
     reverted(&mut harness, conn);
     let (id, command) = harness.command(conn);
@@ -1996,7 +2006,7 @@ fn transaction_domain_applies_until_end() {
 #[test]
 fn abandon_resolves_uncertain_commit() {
     for committed in [true, false] {
-        let (mut harness, conn, begin) = begun();
+        let (mut harness, conn, begin) = harness_after_begin();
         let (call, commit, reference) = harness.execute("COMMIT;");
         harness.command(conn);
         harness.stop(call, Stop::Deadline);
@@ -2007,8 +2017,8 @@ fn abandon_resolves_uncertain_commit() {
         let conn = harness.reconnected();
         let (id, _) = harness.transaction_attach(conn);
         harness.reply(conn, id, transaction_attached(transaction("t", 0)));
-        let (id, again) = harness.command(conn);
-        assert_eq!(again.execution_reference, reference);
+        let (id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request.execution_reference, reference);
         if committed {
             let answer = finished(TransactionState::TransactionCommitted)(&reference);
             harness.reply(conn, id, answer);
@@ -2036,8 +2046,8 @@ fn abandoned_uncertain_begin_is_reverted() {
     let (next, ..) = harness.execute(CREATE);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (id, again) = harness.command(conn);
-    assert_eq!(again.execution_reference, reference);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request.execution_reference, reference);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     reverted(&mut harness, conn);
     let (_, command) = harness.command(conn);
@@ -2065,7 +2075,7 @@ fn abandon_does_not_resend_malformed_command() {
             let (begin, _) = harness.prepare(query);
             (harness, conn, begin)
         } else {
-            begun()
+            harness_after_begin()
         };
         let (execution, reference) = match query {
             "BEGIN;" => (begin, None),
@@ -2099,7 +2109,7 @@ fn abandon_does_not_resend_malformed_command() {
 // rule: D-4, X-6
 #[test]
 fn command_is_uncertain_until_transaction_expires() {
-    let (mut harness, conn, begin) = begun();
+    let (mut harness, conn, begin) = harness_after_begin();
     let (call, append, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
     harness.lose(conn);
@@ -2115,8 +2125,8 @@ fn command_is_uncertain_until_transaction_expires() {
     harness.close(conn, Cause::Status { code, message });
     let call = harness.call(Call::Execute(append));
     let conn = harness.reconnected();
-    let (id, same) = harness.command(conn);
-    assert_eq!(same, first);
+    let (id, resent_request) = harness.command(conn);
+    assert_eq!(resent_request, first);
     harness.reply(conn, id, detached(&reference, "t"));
     harness.fails(call, ErrorKind::Uncertain);
     let call = harness.call(Call::Execute(append));
@@ -2128,15 +2138,15 @@ fn command_is_uncertain_until_transaction_expires() {
 // rule: X-1, L-3
 #[test]
 fn failed_revert_drops_connection() {
-    let (mut harness, conn, begin) = begun();
+    let (mut harness, conn, begin) = harness_after_begin();
     harness.abandon(begin);
     let (next, ..) = harness.execute(CREATE);
     let mut references = std::collections::BTreeSet::new();
     for _ in 0..3 {
         let (id, revert) = harness.command(conn);
         let reference = revert.execution_reference;
-        let refused = bound(command_failed(&reference, "no"), transaction("t", 0));
-        harness.reply(conn, id, refused);
+        let refused_outcome = bound(command_failed(&reference, "no"), transaction("t", 0));
+        harness.reply(conn, id, refused_outcome);
         references.insert(reference);
     }
     assert_eq!(references.len(), 3, "each is a command of its own (E-1)");
@@ -2151,7 +2161,7 @@ fn failed_revert_drops_connection() {
 // rule: SM-3, E-6, X-8
 #[test]
 fn ended_transaction_is_lost_until_abandoned() {
-    let (mut harness, conn, begin) = begun();
+    let (mut harness, conn, begin) = harness_after_begin();
     let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
         bound(command_failed(reference, "it expired"), expired)
@@ -2177,20 +2187,20 @@ fn second_commit_retries_uncertain_commit() {
         ("COMMIT;", "commit // now", "REVERT;"),
         ("REVERT;", "revert", "COMMIT;"),
     ] {
-        let (mut harness, conn, _) = begun();
+        let (mut harness, conn, _) = harness_after_begin();
         let (call, execution, reference) = harness.execute(first);
         let (id, command) = harness.command(conn);
         harness.stop(call, Stop::Deadline);
         harness.fails(call, ErrorKind::Deadline);
         harness.engine.release(execution);
         harness.reply(conn, id, unknown(&reference));
-        let (refused, _, named) = harness.execute(other);
-        let error = harness.fails(refused, ErrorKind::InvalidArgument);
+        let (refused_call, _, refused_reference) = harness.execute(other);
+        let error = harness.fails(refused_call, ErrorKind::InvalidArgument);
         assert!(error.message.contains(&reference), "{error}");
-        assert_eq!(error.reference, Some(named));
+        assert_eq!(error.reference, Some(refused_reference));
         let (call, ..) = harness.execute(second);
-        let (id, again) = harness.command(conn);
-        assert_eq!(again, command);
+        let (id, resent_request) = harness.command(conn);
+        assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
         assert_eq!(harness.outcome(call).reference, Some(reference));
         assert!(!is_held(&mut harness));

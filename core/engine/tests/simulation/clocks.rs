@@ -217,12 +217,12 @@ impl World {
             .engine
             .domain_clock(domain)
             .expect("the attach's reply carried a clock");
-        let known = self.host.clocks.entry(domain.to_owned()).or_default();
-        *known = Known {
+        let clock_state = self.host.clocks.entry(domain.to_owned()).or_default();
+        *clock_state = Known {
             // The latest tick may be readable before its event is delivered.
             clock: Some(read.clock),
             // The reply ends the gap, but events about the gap may still be queued.
-            bridged: known.gap || known.bridged,
+            bridged: clock_state.gap || clock_state.bridged,
             ..Known::default()
         };
         if !self.wants_detach(domain) {
@@ -235,16 +235,16 @@ impl World {
         let domain = event.domain.to_string();
         let read = self.engine.domain_clock(&domain);
         let running = self.runs_attach(&domain);
-        let known = self.host.clocks.entry(domain.clone()).or_default();
+        let clock_state = self.host.clocks.entry(domain.clone()).or_default();
         if !running {
             assert!(
-                known.clock.is_some() && !known.ended,
+                clock_state.clock.is_some() && !clock_state.ended,
                 "{event:?} about a clock that is not followed (K-2)"
             );
         }
         match event.kind {
             ClockEventKind::State(clock) => {
-                let before = known.clock.as_ref().map(age);
+                let before = clock_state.clock.as_ref().map(age);
                 assert!(
                     before.is_none_or(|before| before <= age(&clock)),
                     "{clock:?} after {before:?}"
@@ -255,58 +255,58 @@ impl World {
                         "a read older than an event (B-11)"
                     );
                 }
-                if known.gap || before.map(|age| age.0) != Some(clock.generation) {
-                    known.tick = 0;
+                if clock_state.gap || before.map(|age| age.0) != Some(clock.generation) {
+                    clock_state.tick = 0;
                 }
-                known.gap = false;
-                known.bridged = false;
-                known.ended = false;
-                known.clock = Some(clock);
+                clock_state.gap = false;
+                clock_state.bridged = false;
+                clock_state.ended = false;
+                clock_state.clock = Some(clock);
             }
             ClockEventKind::Tick { generation, tick } => {
                 assert!(
-                    !known.gap || self.watch.already_attached.contains(&domain),
+                    !clock_state.gap || self.watch.already_attached.contains(&domain),
                     "a tick from before a gap, or of no known clock (K-5)"
                 );
-                if known.gap {
-                    known.tick = 0;
+                if clock_state.gap {
+                    clock_state.tick = 0;
                 }
-                known.gap = false;
-                known.bridged = false;
-                if let Some(clock) = &known.clock {
+                clock_state.gap = false;
+                clock_state.bridged = false;
+                if let Some(clock) = &clock_state.clock {
                     assert!(
                         running || (clock.generation == generation && is_paced(clock)),
                         "a tick of {generation} under {clock:?} (K-2)"
                     );
                 }
                 assert!(
-                    running || tick.id > known.tick,
+                    running || tick.id > clock_state.tick,
                     "tick {} after {} (K-3)",
                     tick.id,
-                    known.tick
+                    clock_state.tick
                 );
                 assert_eq!(tick.logical_boundary, (tick.id as i64 - 1) * 1_000_000_000);
                 if let Some(read) = read {
-                    let newer = read.clock.generation > generation
+                    let is_newer = read.clock.generation > generation
                         || read.tick.is_some_and(|newest| newest.id >= tick.id)
                         || !is_paced(&read.clock);
-                    assert!(newer, "a read older than an event (B-11)");
+                    assert!(is_newer, "a read older than an event (B-11)");
                 }
-                known.tick = tick.id;
+                clock_state.tick = tick.id;
                 self.counts.ticks += 1;
             }
             ClockEventKind::Ended(_) => {
-                known.ended = true;
-                known.gap = false;
+                clock_state.ended = true;
+                clock_state.gap = false;
                 self.counts.clock_ends += 1;
             }
             ClockEventKind::Interrupted => {
-                known.gap = true;
+                clock_state.gap = true;
                 self.counts.clock_gaps += 1;
             }
             ClockEventKind::RestorationFailed { .. } => {
                 assert!(
-                    known.gap || known.bridged,
+                    clock_state.gap || clock_state.bridged,
                     "a failed restoration of what was not lost"
                 );
             }
@@ -341,8 +341,8 @@ impl World {
             assert_eq!(read.clock, clock.observation());
             if clock.paced {
                 assert_eq!(read.tick.unwrap().id, clock.tick, "a tick that never came");
-                let known = &self.host.clocks[&domain];
-                assert_eq!(known.tick, clock.tick, "a tick was not reported");
+                let clock_state = &self.host.clocks[&domain];
+                assert_eq!(clock_state.tick, clock.tick, "a tick was not reported");
             }
         }
     }

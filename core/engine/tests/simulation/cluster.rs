@@ -45,7 +45,7 @@ pub(crate) struct Record {
     pub body: ReplyBody,
     pub done_at: u64,
     /// The transaction that it began.
-    pub begun: Option<String>,
+    pub begun_transaction: Option<String>,
 }
 
 impl Record {

@@ -277,17 +277,17 @@ impl World {
         );
         outstanding.insert(id, size);
         let suspended = *admission == ProducerAdmission::Suspended;
-        let rough = 30;
+        let fault_percent = 30;
         let body = match self.rng.within(0, 100) {
             _ if suspended => batch_refused(SubmissionRefusal::Suspended),
             _ if self.calm => {
                 self.admit(&submit.batch, true);
                 batch_completed()
             }
-            n if n < rough / 3 => batch_refused(SubmissionRefusal::Busy),
-            n if n < rough / 3 + 3 => batch_refused(SubmissionRefusal::InvalidData),
-            n if n < rough / 3 + 5 => batch_refused(SubmissionRefusal::Draining),
-            n if n < rough => {
+            n if n < fault_percent / 3 => batch_refused(SubmissionRefusal::Busy),
+            n if n < fault_percent / 3 + 3 => batch_refused(SubmissionRefusal::InvalidData),
+            n if n < fault_percent / 3 + 5 => batch_refused(SubmissionRefusal::Draining),
+            n if n < fault_percent => {
                 self.admit(&submit.batch, false);
                 match self.rng.within(0, 4) {
                     0 => batch_failed(ProcessingFailure::AckTimedOut),
@@ -521,11 +521,11 @@ impl World {
         self.serve_reads(&name);
     }
 
-    fn end_where(&mut self, reason: ProducerEndReason, which: impl Fn(&Attachment) -> bool) {
+    fn end_where(&mut self, reason: ProducerEndReason, predicate: impl Fn(&Attachment) -> bool) {
         let mut all = Vec::new();
         for (conn, session) in &self.cluster.sessions {
             for (wire, attachment) in &session.endpoints {
-                if which(attachment) {
+                if predicate(attachment) {
                     all.push((*conn, *wire));
                 }
             }

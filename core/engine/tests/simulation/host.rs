@@ -92,7 +92,7 @@ impl Action {
 /// The host's state for one subscription name.
 #[derive(Debug, Default)]
 struct Name {
-    kept: bool,
+    is_live: bool,
     deleted: bool,
     overflowed: bool,
     /// The current stream and the offset of its next row.
@@ -108,7 +108,7 @@ struct Name {
     last: u64,
     /// The generation it was first opened with.
     first: u64,
-    own: Option<SubscriptionId>,
+    subscription_id: Option<SubscriptionId>,
 }
 
 #[derive(Default)]
@@ -131,8 +131,8 @@ impl World {
         self.host.calls.contains_key(&call)
     }
 
-    pub(crate) fn any_waiting(&self, which: impl Fn(&Action) -> bool) -> bool {
-        self.host.calls.values().any(|call| which(&call.action))
+    pub(crate) fn any_waiting(&self, predicate: impl Fn(&Action) -> bool) -> bool {
+        self.host.calls.values().any(|call| predicate(&call.action))
     }
 
     /// Whether a call for the same is waiting.
@@ -186,7 +186,7 @@ impl World {
                     Kind::Create(name) if prepared.outcome.is_none() => {
                         self.host.names.get_mut(name).unwrap().deleted = false;
                     }
-                    Kind::Delete(name) => self.watch.disowned(name),
+                    Kind::Delete(name) => self.watch.forget_subscription(name),
                     Kind::DetachClock(domain) => self.watch.disowned_clock(domain),
                     _ => {}
                 }
@@ -241,14 +241,14 @@ impl World {
                 .all(|prepared| prepared.reference != reference),
             "a reference twice"
         );
-        let moving = self.is_moving();
+        let is_moving = self.is_moving();
         self.note(|| format!("prepared {serial}: {query} as {reference}"));
         self.host.prepared.push(Prepared {
             id,
             reference,
             query,
             kind,
-            domain: (!moving).then(|| self.host.domain.clone()),
+            domain: (!is_moving).then(|| self.host.domain.clone()),
             outcome: None,
             running: 0,
             uncertain: false,
@@ -325,7 +325,7 @@ impl World {
             }
             30..=44 => {
                 let name = NAMES[self.rng.index(3)];
-                let tracked = self.host.names[name].kept;
+                let tracked = self.host.names[name].is_live;
                 if !tracked && !self.open_of(name, true) && !self.open_of(name, false) {
                     let index = self.prepare(Kind::Create(name.into()));
                     self.start(Action::Execute(index));
@@ -388,10 +388,10 @@ impl World {
     /// Performs a random action on a dedicated reader.
     fn read_alone(&mut self) {
         let name = NAMES[self.rng.index(3)];
-        if !self.host.names[name].kept {
+        if !self.host.names[name].is_live {
             return;
         }
-        let Some(id) = self.host.names[name].own else {
+        let Some(id) = self.host.names[name].subscription_id else {
             // Drain earlier events first.
             loop {
                 let call = self.start(Action::Reader);
@@ -401,8 +401,8 @@ impl World {
                 }
             }
             let tracked = self.host.names.get_mut(name).unwrap();
-            if tracked.kept {
-                tracked.own = self.engine.add_subscription_reader(name, tracked.first);
+            if tracked.is_live {
+                tracked.subscription_id = self.engine.add_subscription_reader(name, tracked.first);
                 // One that overflowed is opened again for it.
                 tracked.overflowed = false;
             }
@@ -411,7 +411,7 @@ impl World {
         if self.rng.chance(15.0) && !self.open_of(name, true) && !self.open_of(name, false) {
             self.note(|| format!("{name} is closed"));
             self.forget(name);
-            self.watch.disowned(name);
+            self.watch.forget_subscription(name);
             self.engine.close_subscription(self.time(), id);
             self.pump();
             self.counts.closed += 1;
@@ -424,13 +424,13 @@ impl World {
     fn forget(&mut self, name: &str) {
         let sent = self.sent;
         let tracked = self.host.names.get_mut(name).unwrap();
-        tracked.kept = false;
+        tracked.is_live = false;
         tracked.deleted = true;
         tracked.overflowed = false;
         tracked.current = None;
         tracked.gap = true;
         tracked.dead_before = sent;
-        tracked.own = None;
+        tracked.subscription_id = None;
     }
 
     fn abandon(&mut self) {
@@ -453,7 +453,8 @@ impl World {
         self.host.prepared.iter().any(|begin| {
             let record = self.cluster.records.get(&*begin.reference);
             begin.abandoned
-                && record.is_some_and(|other| other.begun.as_deref() == Some(transaction))
+                && record
+                    .is_some_and(|other| other.begun_transaction.as_deref() == Some(transaction))
         })
     }
 
@@ -463,8 +464,8 @@ impl World {
         let Some(reference) = reference.filter(|other| **other != *prepared.reference) else {
             return;
         };
-        let sent = &self.watch.sent_command(reference).unwrap().query;
-        assert_eq!(*sent, prepared.query);
+        let sent_query = &self.watch.sent_command(reference).unwrap().query;
+        assert_eq!(*sent_query, prepared.query);
         let prepared = &mut self.host.prepared[index];
         prepared.reference = Arc::from(reference);
         prepared.domain = None;
@@ -516,12 +517,15 @@ impl World {
         self.note(|| match &result {
             Ok(CallResult::Event(event)) => {
                 let action = format!("{:?}", event.kind);
-                let short: String = action.chars().take(60).collect();
-                format!("{call:?} event {} {} {short}", event.name, event.generation)
+                let excerpt: String = action.chars().take(60).collect();
+                format!(
+                    "{call:?} event {} {} {excerpt}",
+                    event.name, event.generation
+                )
             }
             other => format!("{call:?} is over: {other:?}"),
         });
-        let waited = self
+        let pending_call = self
             .host
             .calls
             .remove(&call)
@@ -529,22 +533,22 @@ impl World {
         if let Err(error) = &result {
             assert!(!error.message.is_empty() && !error.message.contains('\n'));
         }
-        if !waited.action.is_endless() {
-            let elapsed = self.now - waited.since;
+        if !pending_call.action.is_endless() {
+            let elapsed = self.now - pending_call.since;
             assert!(
                 elapsed <= self.retry_timeout + SEC,
-                "{waited:?} took {elapsed} ns (D-4)"
+                "{pending_call:?} took {elapsed} ns (D-4)"
             );
         }
-        if let Some(reason) = waited.stopped {
+        if let Some(reason) = pending_call.stopped {
             let error = result.as_ref().expect_err("a stopped call fails");
             let kind = match reason {
                 Stop::Cancelled => ErrorKind::Cancelled,
                 Stop::Deadline => ErrorKind::Deadline,
             };
-            assert_eq!(error.kind, kind, "{waited:?}");
+            assert_eq!(error.kind, kind, "{pending_call:?}");
         }
-        match (waited.action, result) {
+        match (pending_call.action, result) {
             (Action::Connect, Ok(CallResult::Connected)) => self.host.connected = true,
             (Action::Connect, Err(error)) => {
                 assert_eq!(error.kind, ErrorKind::Connect, "{error:?}");
@@ -553,7 +557,7 @@ impl World {
                 self.host.prepared[index].running -= 1;
                 match result {
                     Ok(CallResult::Outcome(outcome)) => self.outcome(index, outcome),
-                    Err(error) => self.failure(index, error, waited.stopped.is_some()),
+                    Err(error) => self.failure(index, error, pending_call.stopped.is_some()),
                     other => panic!("an execute ends with {other:?}"),
                 }
             }
@@ -566,7 +570,7 @@ impl World {
                 );
             }
             (Action::Suggest(_), Err(error)) => assert!(
-                waited.stopped.is_some()
+                pending_call.stopped.is_some()
                     || self.host.shut_down
                     || matches!(
                         error.kind,
@@ -575,8 +579,8 @@ impl World {
                 "{error:?}"
             ),
             (Action::Reader, Ok(CallResult::Event(event))) => {
-                let own = self.host.names[&*event.name].own;
-                assert!(own.is_none(), "{event:?} is for its own reader");
+                let subscription_id = self.host.names[&*event.name].subscription_id;
+                assert!(subscription_id.is_none(), "{event:?} is for its own reader");
                 self.event(event);
             }
             (Action::ReaderOf(name, _), Ok(CallResult::Event(event))) => {
@@ -584,23 +588,23 @@ impl World {
                 self.event(event);
             }
             (Action::ReaderOf(name, id), Ok(CallResult::EndOfStream)) => {
-                let known = self.host.names[&name].own == Some(id);
-                assert!(!known || self.open_of(&name, true), "{name} is over");
+                let is_known = self.host.names[&name].subscription_id == Some(id);
+                assert!(!is_known || self.open_of(&name, true), "{name} is over");
             }
             (Action::Reader | Action::ReaderOf(..), Err(error)) => {
                 assert!(
-                    waited.stopped.is_some() || self.host.shut_down,
+                    pending_call.stopped.is_some() || self.host.shut_down,
                     "next_event fails with {error:?}"
                 );
             }
             (Action::ClockReader, Ok(CallResult::ClockEvent(event))) => self.clock_event(event),
             (Action::ClockReader, Err(error)) => {
                 assert!(
-                    waited.stopped.is_some() || self.host.shut_down,
+                    pending_call.stopped.is_some() || self.host.shut_down,
                     "next_clock_event fails with {error:?}"
                 );
             }
-            (action, result) => self.endpoint_done(action, result, waited.stopped.is_some()),
+            (action, result) => self.endpoint_done(action, result, pending_call.stopped.is_some()),
         }
     }
 
@@ -608,7 +612,7 @@ impl World {
     fn command_outcome(&mut self, index: usize, outcome: &Outcome, first: bool) {
         let prepared = &self.host.prepared[index];
         let reference = prepared.reference.to_string();
-        let Some(sent) = self.watch.sent_command(&reference) else {
+        let Some(sent_command) = self.watch.sent_command(&reference) else {
             // The transaction is lost and the host has not acknowledged it.
             assert!(outcome.decided_locally && self.mix.transactions);
             assert_ne!(outcome.disposition, Disposition::Completed);
@@ -616,15 +620,15 @@ impl World {
         };
         assert!(!outcome.decided_locally);
         assert_eq!(outcome.reference.as_deref(), Some(&*reference));
-        assert_eq!(sent.query, prepared.query);
+        assert_eq!(sent_command.query, prepared.query);
         if let Some(domain) = &prepared.domain {
-            assert_eq!(sent.domain.as_ref(), Some(domain), "(L-1)");
+            assert_eq!(sent_command.domain.as_ref(), Some(domain), "(L-1)");
         }
         if let Disposition::ExecutionReferenceConflict
         | Disposition::TransactionTakenOver
         | Disposition::PreviewStale = outcome.disposition
         {
-            assert!(sent.expected_transaction_position.is_some() || self.mix.transactions);
+            assert!(sent_command.expected_transaction_position.is_some() || self.mix.transactions);
             self.counts.refused_commands += 1;
             // Asked about again, a command that never happened may have failed for good since.
             let record = self.cluster.records.get(&reference);
@@ -653,7 +657,7 @@ impl World {
                 self.counts.appended += 1;
             }
             (Some(_), None) => panic!("an append outside a transaction"),
-            _ if sent.expected_transaction_position.is_none() && !record.failed() => {
+            _ if sent_command.expected_transaction_position.is_none() && !record.failed() => {
                 assert_eq!(record.effects, 1, "completed without an effect");
             }
             _ => {}
@@ -704,23 +708,30 @@ impl World {
                 self.command_outcome(index, &outcome, first);
             }
             Kind::AttachClock(domain) => {
-                let late = self.host.prepared[index].uncertain;
+                let is_uncertain = self.host.prepared[index].uncertain;
                 let follows = self.engine.domain_clock(&domain).is_some();
                 if first && outcome.disposition == Disposition::Completed {
-                    assert!(follows || late, "attached, and no clock to read (B-11)");
+                    assert!(
+                        follows || is_uncertain,
+                        "attached, and no clock to read (B-11)"
+                    );
                 }
                 // An abandoned attach may have attached it already (B-11).
-                let known = self.host.clocks.contains_key(&domain);
+                let is_known = self.host.clocks.contains_key(&domain);
                 let completed = outcome.disposition == Disposition::Completed;
-                if first && follows && (completed || !known) {
+                if first && follows && (completed || !is_known) {
                     self.attached(&domain);
                 }
             }
             Kind::DetachClock(domain) => {
                 // A late outcome does not apply to a clock attached since.
-                let late = self.host.prepared[index].uncertain;
+                let is_uncertain = self.host.prepared[index].uncertain;
                 let follows = self.engine.domain_clock(&domain).is_some();
-                if first && outcome.disposition == Disposition::Completed && !follows && !late {
+                if first
+                    && outcome.disposition == Disposition::Completed
+                    && !follows
+                    && !is_uncertain
+                {
                     self.host.clocks.remove(&domain);
                     self.watch.disowned_clock(&domain);
                 }
@@ -736,24 +747,24 @@ impl World {
                 assert_eq!(*opened.schema, crate::common::frames::numbers());
                 let stream = self.cluster.by_generation[&(name.clone(), opened.generation)];
                 let order = self.stream_order(stream);
-                let going = self.open_of(&name, true);
+                let is_deleting = self.open_of(&name, true);
                 let tracked = self.host.names.get_mut(&name).unwrap();
                 if first && order > tracked.dead_before {
-                    tracked.kept = true;
+                    tracked.is_live = true;
                     tracked.first = opened.generation;
-                    if !going && order > self.ended.get(&name).copied().unwrap_or(0) {
-                        self.watch.kept.insert(name);
+                    if !is_deleting && order > self.ended.get(&name).copied().unwrap_or(0) {
+                        self.watch.live_names.insert(name);
                     }
                 }
             }
             Kind::Delete(name) => {
                 if first && outcome.disposition == Disposition::Completed {
-                    let again =
+                    let is_recreating =
                         self.host.prepared.iter().any(|other| {
                             other.running > 0 && other.kind == Kind::Create(name.clone())
                         });
                     self.forget(&name);
-                    self.host.names.get_mut(&name).unwrap().deleted = !again;
+                    self.host.names.get_mut(&name).unwrap().deleted = !is_recreating;
                 }
             }
             Kind::Use(domain) => {
@@ -789,13 +800,13 @@ impl World {
         if self.host.shut_down {
             return;
         }
-        let written = self.watch.sent_command(&prepared.reference).is_some();
+        let is_sent = self.watch.sent_command(&prepared.reference).is_some();
         match &prepared.kind {
             // The other of the two may have ended the transaction.
             Kind::Commit | Kind::Revert if error.kind == ErrorKind::InvalidArgument => {
-                assert!(!written, "{error:?}");
+                assert!(!is_sent, "{error:?}");
             }
-            Kind::Command | Kind::Read | Kind::Begin | Kind::Commit | Kind::Revert if written => {
+            Kind::Command | Kind::Read | Kind::Begin | Kind::Commit | Kind::Revert if is_sent => {
                 assert_eq!(error.kind, ErrorKind::Uncertain, "{error:?} (D-4)");
                 assert!(error.message.contains(&*prepared.reference), "{error:?}");
                 self.counts.uncertain += 1;
@@ -890,9 +901,9 @@ impl World {
             EventKind::Ended { .. } if stream.is_some() && tracked.cut_off == stream => {
                 tracked.dead.extend(stream);
                 tracked.dead_before = tracked.dead_before.max(order.unwrap());
-                tracked.kept = false;
+                tracked.is_live = false;
                 tracked.overflowed = false;
-                tracked.own = None;
+                tracked.subscription_id = None;
                 self.counts.endings += 1;
             }
             EventKind::Ended { .. } => {
@@ -904,9 +915,9 @@ impl World {
                 );
                 tracked.dead.push(stream);
                 tracked.dead_before = tracked.dead_before.max(order.unwrap());
-                tracked.kept = false;
+                tracked.is_live = false;
                 tracked.gap = true;
-                tracked.own = None;
+                tracked.subscription_id = None;
                 self.counts.endings += 1;
             }
             EventKind::Interrupted { .. } => {
@@ -920,7 +931,7 @@ impl World {
                 tracked.cut_off = Some(stream.expect("a generation of the server"));
                 tracked.gap = true;
                 // Read by itself, it is opened again.
-                tracked.overflowed = tracked.own.is_none();
+                tracked.overflowed = tracked.subscription_id.is_none();
                 self.counts.overflows += 1;
             }
             EventKind::RestorationFailed { .. } => {
@@ -938,7 +949,7 @@ impl World {
                 self.start(Action::Reader);
             }
             for name in NAMES {
-                if let Some(id) = self.host.names[name].own {
+                if let Some(id) = self.host.names[name].subscription_id {
                     let reads =
                         |action: &Action| matches!(action, Action::ReaderOf(_, one) if *one == id);
                     if !self.any_waiting(reads) {
@@ -986,14 +997,14 @@ impl World {
 
     /// Checks, after faults stop, that all work completes and all resources are restored.
     pub(crate) fn settle(&mut self) {
-        let enough = 2 * self.request_timeout + self.retry_timeout + 15 * SEC;
+        let time_limit = 2 * self.request_timeout + self.retry_timeout + 15 * SEC;
         if !self.host.connected {
             // A failed connect leaves no session to check.
-            self.until(self.now + enough);
+            self.until(self.now + time_limit);
             self.finish();
             return;
         }
-        self.read_for(enough);
+        self.read_for(time_limit);
         for domain in crate::clocks::DOMAINS {
             self.cluster.clocks.get_mut(domain).unwrap().exists = true;
         }
@@ -1008,7 +1019,7 @@ impl World {
         if self.mix.transactions {
             self.revert();
         }
-        self.read_for(enough + 120 * SEC);
+        self.read_for(time_limit + 120 * SEC);
         if self.mix.endpoints {
             self.settle_endpoints();
         }
@@ -1058,12 +1069,12 @@ impl World {
             "more sessions than one: {:?}",
             self.cluster.sessions.keys()
         );
-        for (name, known) in &self.host.names {
+        for (name, name_state) in &self.host.names {
             let is_tracked = tracked.iter().any(|(other, _)| other == name);
             assert_eq!(
                 is_tracked,
-                known.kept && !known.overflowed,
-                "{name} on the server, against {known:?} (S-7)"
+                name_state.is_live && !name_state.overflowed,
+                "{name} on the server, against {name_state:?} (S-7)"
             );
         }
         let before = self.host.rows;
@@ -1110,7 +1121,12 @@ impl World {
             "the end leaves calls waiting: {:?}",
             self.host.calls
         );
-        let open = self.watch.conns.values().filter(|conn| !conn.over).count();
+        let open = self
+            .watch
+            .conns
+            .values()
+            .filter(|conn| !conn.is_ended)
+            .count();
         assert_eq!(open, 0, "the end leaves connections open");
         assert_eq!(self.engine.next_wakeup(), None, "the end leaves a wake-up");
     }

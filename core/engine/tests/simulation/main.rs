@@ -72,23 +72,23 @@ fn converges_after_faults() {
     let first = number("NERVIX_SIM_FROM").unwrap_or(0);
     let next = AtomicU64::new(first);
     let total = Mutex::new(Stats::default());
-    let failed = Mutex::new(Vec::new());
+    let failures = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| loop {
                 let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= first + seeds || failed.lock().unwrap().len() >= 3 {
+                if seed >= first + seeds || failures.lock().unwrap().len() >= 3 {
                     break;
                 }
                 match run(seed, false) {
                     Some(counts) => total.lock().unwrap().add(&counts),
-                    None => failed.lock().unwrap().push(seed),
+                    None => failures.lock().unwrap().push(seed),
                 }
             });
         }
     });
-    let failed = failed.into_inner().unwrap();
+    let failures = failures.into_inner().unwrap();
     println!("{seeds} seeds: {:?}", total.into_inner().unwrap());
-    assert!(failed.is_empty(), "failing seeds: {failed:?}");
+    assert!(failures.is_empty(), "failing seeds: {failures:?}");
 }

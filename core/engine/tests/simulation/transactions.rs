@@ -55,14 +55,14 @@ fn executed(reference: &str, disposition: CommandDisposition, message: &str) -> 
     outcome(reference, OutcomeOrigin::Executed, disposition, message)
 }
 
-fn done() -> CommandDisposition {
+fn completed_disposition() -> CommandDisposition {
     CommandDisposition::CommandCompleted(CommandCompleted {
         already_existed: false,
     })
 }
 
 impl Cluster {
-    fn own(&self, conn: ConnId) -> Option<&Transaction> {
+    fn bound_transaction(&self, conn: ConnId) -> Option<&Transaction> {
         let id = self.sessions.get(&conn)?.transaction.as_ref()?;
         let active = &self.transactions[id];
         (active.holder == Holder::Session(conn)).then_some(active)
@@ -110,13 +110,11 @@ impl Cluster {
 
     /// Expires the transactions that no session holds.
     pub(crate) fn expire_transactions(&mut self) {
-        let forgotten = self.transactions.values();
-        let forgotten = forgotten
+        let orphans = self.transactions.values();
+        let orphans = orphans
             .filter(|transaction| transaction.is_open() && transaction.holder == Holder::Unbound);
-        let forgotten: Vec<String> = forgotten
-            .map(|transaction| transaction.id.clone())
-            .collect();
-        for id in forgotten {
+        let orphans: Vec<String> = orphans.map(|transaction| transaction.id.clone()).collect();
+        for id in orphans {
             self.finish(&id, TransactionState::TransactionExpired);
         }
     }
@@ -190,15 +188,15 @@ impl Cluster {
         let reference = command.execution_reference.clone();
         if verb(&command.query) == "SHOW" {
             let message = format!("outcome of {reference}");
-            return Answer::now(executed(&reference, done(), &message));
+            return Answer::now(executed(&reference, completed_disposition(), &message));
         }
         if !self.leads(node) {
             let leader = self.nodes[node].view.filter(|leader| *leader != node);
-            let named = leader.map(|leader| {
+            let leader_endpoints = leader.map(|leader| {
                 let uri = crate::cluster::uri(leader);
                 endpoints("leader", (!rng.chance(10.0)).then_some(uri.as_str()))
             });
-            return Answer::now(redirect(&reference, named));
+            return Answer::now(redirect(&reference, leader_endpoints));
         }
         let recovered = self.records.contains_key(&reference);
         if !recovered {
@@ -208,8 +206,8 @@ impl Cluster {
         }
         let record = &self.records[&reference];
         assert_eq!(record.request, command, "a repetition that differs (E-2)");
-        let applying = record.done_at > now;
-        if rng.chance(odds.unknown) || (applying && rng.chance(30.0)) {
+        let is_applying = record.done_at > now;
+        if rng.chance(odds.unknown) || (is_applying && rng.chance(30.0)) {
             return Answer::now(unknown(&reference));
         }
         if rng.chance(odds.too_large) {
@@ -217,21 +215,21 @@ impl Cluster {
         }
         let delay = record.done_at.saturating_sub(now);
         let mut body = record.body.clone();
-        let begun = record.begun.clone();
+        let begun_transaction = record.begun_transaction.clone();
         if let (ReplyBody::CommandOutcome(outcome), true) = (&mut body, recovered) {
             outcome.origin = OutcomeOrigin::Recovered;
             // A recovered outcome carries either the original status or the current one.
             let omit_status = verb(&command.query) != "BEGIN" && rng.chance(50.0);
             if !omit_status {
-                outcome.transaction = self.own(conn).map(Transaction::status);
+                outcome.transaction = self.bound_transaction(conn).map(Transaction::status);
             }
             // A recovered BEGIN may or may not bind the requesting session.
-            if let (Some(id), None) = (&begun, &outcome.transaction) {
+            if let (Some(id), None) = (&begun_transaction, &outcome.transaction) {
                 let open = self.transactions[id].is_open();
                 let free = self.transactions[id].holder != Holder::OtherClient;
                 if open && free && rng.chance(40.0) {
                     self.bind(conn, id);
-                    outcome.transaction = self.own(conn).map(Transaction::status);
+                    outcome.transaction = self.bound_transaction(conn).map(Transaction::status);
                 } else if free && rng.chance(80.0) {
                     outcome.transaction = Some(self.transactions[id].status());
                 }
@@ -249,7 +247,7 @@ impl Cluster {
             effects,
             body,
             done_at,
-            begun: None,
+            begun_transaction: None,
         };
         let before = self
             .records
@@ -276,29 +274,32 @@ impl Cluster {
             0
         };
         let fails = rng.chance(20.0);
-        if let Some(id) = bound.as_ref().filter(|_| self.own(conn).is_none()) {
+        if let Some(id) = bound
+            .as_ref()
+            .filter(|_| self.bound_transaction(conn).is_none())
+        {
             // Taken over behind its back.
             let id = id.clone();
             self.sessions.get_mut(&conn).unwrap().transaction = None;
             if !self.transactions[&id].is_open() {
-                let failed = command_failed(reference, &message);
-                let body = bound_to(failed, &self.transactions[&id]);
+                let failure = command_failed(reference, &message);
+                let body = bound_to(failure, &self.transactions[&id]);
                 self.record(command, body, 0, now);
                 return None;
             }
-            let taken = TransactionTakenOver { transaction_id: id };
-            let disposition = CommandDisposition::TransactionTakenOver(taken);
+            let takeover = TransactionTakenOver { transaction_id: id };
+            let disposition = CommandDisposition::TransactionTakenOver(takeover);
             return Some(executed(reference, disposition, "taken over"));
         }
         let Some(position) = command.expected_transaction_position else {
-            let refused = bound.is_some() || matches!(&*verb, "COMMIT" | "REVERT");
-            let mut body = if refused || fails {
+            let is_refused = bound.is_some() || matches!(&*verb, "COMMIT" | "REVERT");
+            let mut body = if is_refused || fails {
                 command_failed(reference, &message)
             } else {
-                executed(reference, done(), &message)
+                executed(reference, completed_disposition(), &message)
             };
-            let mut begun = None;
-            if verb == "BEGIN" && !refused && !fails {
+            let mut begun_transaction = None;
+            if verb == "BEGIN" && !is_refused && !fails {
                 let id = format!("t{}", self.transactions.len());
                 let transaction = Transaction {
                     id: id.clone(),
@@ -310,14 +311,14 @@ impl Cluster {
                 };
                 self.transactions.insert(id.clone(), transaction);
                 self.bind(conn, &id);
-                begun = Some(id);
+                begun_transaction = Some(id);
             }
             if let ReplyBody::CommandOutcome(outcome) = &mut body {
-                outcome.transaction = self.own(conn).map(Transaction::status);
+                outcome.transaction = self.bound_transaction(conn).map(Transaction::status);
             }
-            let effects = u32::from(!refused);
+            let effects = u32::from(!is_refused);
             self.record(command, body, effects, now + duration);
-            self.records.get_mut(reference).unwrap().begun = begun;
+            self.records.get_mut(reference).unwrap().begun_transaction = begun_transaction;
             return None;
         };
         let original_transaction = self.original_transaction[reference].clone();
@@ -326,10 +327,10 @@ impl Cluster {
         let Some(id) = bound else {
             let transaction = &self.transactions[&original_transaction];
             if transaction.is_open() && transaction.holder == Holder::OtherClient {
-                let taken = TransactionTakenOver {
+                let takeover = TransactionTakenOver {
                     transaction_id: original_transaction,
                 };
-                let disposition = CommandDisposition::TransactionTakenOver(taken);
+                let disposition = CommandDisposition::TransactionTakenOver(takeover);
                 return Some(executed(reference, disposition, "taken over"));
             }
             if transaction.is_open() {
@@ -364,11 +365,11 @@ impl Cluster {
                 let current = transaction.preview();
                 match &command.expected_preview {
                     Some(expected) if *expected != current => {
-                        let stale = PreviewStale {
+                        let stale_preview = PreviewStale {
                             expected: expected.clone(),
                             current,
                         };
-                        let disposition = CommandDisposition::PreviewStale(stale);
+                        let disposition = CommandDisposition::PreviewStale(stale_preview);
                         return Some(bound_to(
                             executed(reference, disposition, "stale"),
                             transaction,
@@ -377,19 +378,19 @@ impl Cluster {
                     _ => {}
                 }
                 let (state, body) = if fails {
-                    let failed = TransactionFailed {
+                    let failure = TransactionFailed {
                         failing_operation: 1,
                         error: "no".into(),
                     };
                     (
-                        TransactionState::TransactionFailed(failed),
+                        TransactionState::TransactionFailed(failure),
                         command_failed(reference, &message),
                     )
                 } else {
                     self.apply(&id);
                     (
                         TransactionState::TransactionCommitted,
-                        executed(reference, done(), &message),
+                        executed(reference, completed_disposition(), &message),
                     )
                 };
                 self.finish(&id, state);
@@ -402,7 +403,7 @@ impl Cluster {
             }
             "REVERT" => {
                 self.finish(&id, TransactionState::TransactionReverted);
-                let mut body = executed(reference, done(), &message);
+                let mut body = executed(reference, completed_disposition(), &message);
                 if rng.chance(50.0) {
                     body = bound_to(body, &self.transactions[&id]);
                 }
@@ -415,7 +416,10 @@ impl Cluster {
             _ => {
                 let transaction = self.transactions.get_mut(&id).unwrap();
                 transaction.operations.push(reference.to_owned());
-                let mut body = bound_to(executed(reference, done(), &message), transaction);
+                let mut body = bound_to(
+                    executed(reference, completed_disposition(), &message),
+                    transaction,
+                );
                 if let ReplyBody::CommandOutcome(outcome) = &mut body {
                     outcome.transaction_admission = Some(TransactionOperationAdmission {
                         operation: transaction.operations.len() as u64,

@@ -23,7 +23,7 @@ pub(crate) struct Handle {
     /// Submissions whose outcome has not been taken.
     submissions: BTreeMap<u64, Bytes>,
     deliveries: Vec<Delivery>,
-    over: bool,
+    is_ended: bool,
     closing: bool,
     freed: bool,
     /// An interruption was reported since the last delivery.
@@ -37,7 +37,7 @@ pub(crate) struct Handle {
 
 impl Handle {
     fn is_live(&self) -> bool {
-        !(self.over || self.closing || self.freed)
+        !(self.is_ended || self.closing || self.freed)
     }
 }
 
@@ -72,8 +72,8 @@ fn to_result(disposition: &SubmissionDisposition) -> SubmissionResult {
             SubmissionResult::NotAdmitted(not.refusal)
         }
         SubmissionDisposition::SubmissionCompleted => SubmissionResult::Completed,
-        SubmissionDisposition::SubmissionFailed(failed) => {
-            SubmissionResult::ProcessingFailed(failed.failure)
+        SubmissionDisposition::SubmissionFailed(failure) => {
+            SubmissionResult::ProcessingFailed(failure.failure)
         }
         SubmissionDisposition::SubmissionOutcomeUnknown(unknown) => {
             SubmissionResult::OutcomeUnknown(match unknown.cause {
@@ -111,20 +111,21 @@ impl World {
                     Some(&ProducerAdmission::Open),
                     "sent although admission is suspended (P-6)"
                 );
-                let again = workers.sent.contains_key(&submit.batch);
-                let sent = workers.sent.entry(submit.batch.clone()).or_default();
-                if again {
+                let is_resend = workers.sent.contains_key(&submit.batch);
+                let send_record = workers.sent.entry(submit.batch.clone()).or_default();
+                if is_resend {
                     assert!(
-                        !sent.in_flight && sent.last.as_ref().is_some_and(is_sent_again),
+                        !send_record.in_flight
+                            && send_record.last.as_ref().is_some_and(is_sent_again),
                         "{:?} sent again after {:?} (P-5)",
                         submit.batch,
-                        sent.last
+                        send_record.last
                     );
-                    assert!(now >= sent.at + BACKOFF, "sent again too soon (P-5)");
+                    assert!(now >= send_record.at + BACKOFF, "sent again too soon (P-5)");
                     self.counts.retried += 1;
                 }
-                sent.in_flight = true;
-                sent.last = None;
+                send_record.in_flight = true;
+                send_record.last = None;
                 workers.requests.insert((conn, id), submit.batch.clone());
             }
             _ => {}
@@ -136,9 +137,9 @@ impl World {
         let now = self.now;
         let workers = &mut self.workers;
         match &message.body {
-            ServerBody::ProducerAdmissionChanged(changed) => {
-                if let Some(known) = workers.admissions.get_mut(&(conn, changed.producer)) {
-                    *known = changed.admission;
+            ServerBody::ProducerAdmissionChanged(change) => {
+                if let Some(admission) = workers.admissions.get_mut(&(conn, change.producer)) {
+                    *admission = change.admission;
                 }
             }
             ServerBody::Reply(reply) => {
@@ -159,10 +160,10 @@ impl World {
                     }
                     ReplyBody::SubmissionOutcome(outcome) => {
                         let batch = &workers.requests[&key];
-                        let sent = workers.sent.get_mut(batch).unwrap();
-                        sent.in_flight = false;
-                        sent.last = Some(outcome.disposition.clone());
-                        sent.at = now;
+                        let send_record = workers.sent.get_mut(batch).unwrap();
+                        send_record.in_flight = false;
+                        send_record.last = Some(outcome.disposition.clone());
+                        send_record.at = now;
                     }
                     _ => {}
                 }
@@ -183,8 +184,8 @@ impl World {
     fn content(&mut self) -> Bytes {
         self.workers.serial += 1;
         let mut bytes = content(self.workers.serial).to_vec();
-        let more = self.rng.within(0, 300) as usize;
-        bytes.resize(bytes.len() + more, b' ');
+        let padding = self.rng.within(0, 300) as usize;
+        bytes.resize(bytes.len() + padding, b' ');
         bytes.into()
     }
 
@@ -201,13 +202,13 @@ impl World {
                 };
                 let name = format!("{prefix}{}", self.rng.within(0, 2));
                 let opening = Action::Open(role, name.clone());
-                let taken = self.is_waiting(&opening)
+                let is_in_use = self.is_waiting(&opening)
                     || self
                         .workers
                         .handles
                         .iter()
                         .any(|handle| handle.name == name && handle.is_live());
-                if !taken {
+                if !is_in_use {
                     self.start(opening);
                 }
             }
@@ -339,7 +340,9 @@ impl World {
             Action::Submit(handle, batch) => Call::Submit(id(handle), batch.clone()),
             Action::Rejoin(handle, submission) => Call::Rejoin(id(handle), *submission),
             Action::Next(handle) => Call::NextDelivery(id(handle)),
-            Action::Settle(_, _, both) => Call::Settle(both.0.clone(), both.1.clone()),
+            Action::Settle(_, _, settle_args) => {
+                Call::Settle(settle_args.0.clone(), settle_args.1.clone())
+            }
             Action::Close(handle) => {
                 let worker = &self.workers.handles[*handle];
                 let call = Call::Close(worker.id);
@@ -356,7 +359,7 @@ impl World {
         result: Result<CallResult, Error>,
         stopped: bool,
     ) {
-        let excused = stopped || self.host.shut_down;
+        let may_fail = stopped || self.host.shut_down;
         match (action, result) {
             (Action::Open(role, name), Ok(CallResult::Endpoint(id, contract))) => {
                 self.counts.opened += 1;
@@ -368,7 +371,7 @@ impl World {
                     batches: contract.batches,
                     submissions: BTreeMap::new(),
                     deliveries: Vec::new(),
-                    over: false,
+                    is_ended: false,
                     closing: false,
                     freed: false,
                     gap: false,
@@ -378,11 +381,15 @@ impl World {
                 });
             }
             (Action::Open(..), Err(error)) => {
-                let known = matches!(
+                let is_expected_kind = matches!(
                     error.kind,
                     ErrorKind::Connect | ErrorKind::Transport | ErrorKind::Protocol
-                ) || (error.kind == ErrorKind::Rejected && error.refusal.is_some());
-                assert!(excused || known || rejected_by_request(&error), "{error:?}");
+                ) || (error.kind == ErrorKind::Rejected
+                    && error.refusal.is_some());
+                assert!(
+                    may_fail || is_expected_kind || rejected_by_request(&error),
+                    "{error:?}"
+                );
             }
             (Action::Submit(handle, batch), Ok(CallResult::Submitted(submission))) => {
                 self.counts.submitted += 1;
@@ -405,21 +412,23 @@ impl World {
                 self.check_outcome(&batch, &outcome);
             }
             (Action::Rejoin(handle, _), Err(error)) => assert!(
-                excused || self.workers.handles[handle].freed,
+                may_fail || self.workers.handles[handle].freed,
                 "an outcome is lost: {error:?}"
             ),
             (Action::Next(handle), Ok(CallResult::Delivery(delivery))) => {
                 self.counts.deliveries += 1;
                 let reference = number(&delivery.reference);
                 let identity = number(&delivery.identity);
-                let through = self.cluster.endpoints.references[&reference];
+                let attachment = self.cluster.endpoints.references[&reference];
                 let worker = &mut self.workers.handles[handle];
                 assert!(
-                    worker.last.is_none_or(|last| last == through || worker.gap),
+                    worker
+                        .last
+                        .is_none_or(|last| last == attachment || worker.gap),
                     "a delivery of a new attachment before its interruption (EC-5)"
                 );
                 worker.gap = false;
-                worker.last = Some(through);
+                worker.last = Some(attachment);
                 assert!(self.cluster.endpoints.produced[&worker.name].contains(&identity));
                 assert!(
                     !self.workers.confirmed.contains(&identity),
@@ -443,20 +452,20 @@ impl World {
                         self.counts.gaps += 1;
                     }
                     ErrorKind::ReopenRequired => {
-                        worker.over = true;
-                        self.counts.over += 1;
+                        worker.is_ended = true;
+                        self.counts.ended_endpoints += 1;
                     }
-                    ErrorKind::Closed => assert!(worker.closing || worker.freed || excused),
-                    _ => assert!(excused, "{error:?}"),
+                    ErrorKind::Closed => assert!(worker.closing || worker.freed || may_fail),
+                    _ => assert!(may_fail, "{error:?}"),
                 }
             }
             (Action::Submit(handle, _), Err(error)) => {
                 let worker = &mut self.workers.handles[handle];
                 match error.kind {
-                    ErrorKind::ReopenRequired => worker.over = true,
-                    ErrorKind::Closed => assert!(worker.closing || worker.freed || excused),
+                    ErrorKind::ReopenRequired => worker.is_ended = true,
+                    ErrorKind::Closed => assert!(worker.closing || worker.freed || may_fail),
                     ErrorKind::Deadline | ErrorKind::Connect | ErrorKind::Transport => {}
-                    _ => assert!(excused, "{error:?}"),
+                    _ => assert!(may_fail, "{error:?}"),
                 }
             }
             (Action::Settle(_, identity, both), Ok(CallResult::Settled(settlement))) => {
@@ -478,7 +487,7 @@ impl World {
                 }
             }
             (Action::Settle(..), Err(error)) => assert!(
-                excused
+                may_fail
                     || matches!(
                         error.kind,
                         ErrorKind::Rejected | ErrorKind::Uncertain | ErrorKind::Transport
@@ -486,16 +495,16 @@ impl World {
                 "{error:?}"
             ),
             (Action::Close(_), Ok(CallResult::Closed)) => {}
-            (Action::Close(_), Err(error)) => assert!(excused, "{error:?}"),
+            (Action::Close(_), Err(error)) => assert!(may_fail, "{error:?}"),
             (action, result) => panic!("{action:?} ends with {result:?}"),
         }
     }
 
     /// Compares an outcome with the server's last reply, or the lack of one.
     fn check_outcome(&self, batch: &Bytes, outcome: &SubmissionOutcome) {
-        let sent = self.workers.sent.get(batch);
-        let in_flight = sent.is_some_and(|sent| sent.in_flight);
-        let last = sent.and_then(|sent| sent.last.as_ref());
+        let send_record = self.workers.sent.get(batch);
+        let in_flight = send_record.is_some_and(|send_record| send_record.in_flight);
+        let last = send_record.and_then(|send_record| send_record.last.as_ref());
         match outcome.result {
             SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost) => {
                 assert!(in_flight, "not known, though {last:?} (P-8)");
@@ -505,11 +514,11 @@ impl World {
                     && last.is_none_or(|last| {
                         is_sent_again(last) || to_result(last) == outcome.result
                     }),
-                "not admitted, though {sent:?}"
+                "not admitted, though {send_record:?}"
             ),
             result => {
                 assert!(!in_flight, "{result:?} before the server said so");
-                assert_eq!(last.map(to_result), Some(result), "{sent:?}");
+                assert_eq!(last.map(to_result), Some(result), "{send_record:?}");
             }
         }
         let content = self.cluster.endpoints.contents.get(batch);
@@ -523,9 +532,9 @@ impl World {
         }
     }
 
-    fn wait_until(&mut self, label: &str, done: impl Fn(&World) -> bool) {
+    fn wait_until(&mut self, label: &str, condition: impl Fn(&World) -> bool) {
         let end = self.now + 2 * self.request_timeout + self.retry_timeout + 30 * SEC;
-        while !done(self) {
+        while !condition(self) {
             assert!(self.now < end, "{label} never came");
             self.read_for(SEC / 2);
         }
@@ -633,8 +642,8 @@ impl World {
             assert!(self.now < end, "{left} deliveries of {name} never came");
             for delivery in std::mem::take(&mut self.workers.handles[handle].deliveries) {
                 let identity = number(&delivery.identity);
-                let both = Box::new((delivery, Decision::Ack));
-                self.start(Action::Settle(handle, identity, both));
+                let settle_args = Box::new((delivery, Decision::Ack));
+                self.start(Action::Settle(handle, identity, settle_args));
             }
             if !self.is_waiting(&Action::Next(handle)) {
                 self.start(Action::Next(handle));

@@ -49,7 +49,7 @@ pub(crate) struct Stats {
     pub deliveries: u64,
     pub settled: u64,
     pub gaps: u64,
-    pub over: u64,
+    pub ended_endpoints: u64,
 }
 
 impl Stats {
@@ -84,7 +84,7 @@ impl Stats {
         self.deliveries += other.deliveries;
         self.settled += other.settled;
         self.gaps += other.gaps;
-        self.over += other.over;
+        self.ended_endpoints += other.ended_endpoints;
     }
 }
 
@@ -191,8 +191,8 @@ impl World {
             total: 64 << 10,
         };
         let engine = Engine::with_limits(config, limits);
-        let rough = rng.chance(80.0);
-        let scale = if rough { 1.0 } else { 0.1 };
+        let is_fault_heavy = rng.chance(80.0);
+        let scale = if is_fault_heavy { 1.0 } else { 0.1 };
         let mix = Mix {
             clocks: rng.chance(60.0),
             endpoints: rng.chance(60.0),
@@ -294,12 +294,12 @@ impl World {
             }
             let scheduled = self.agenda.remove(&(time, sequence)).unwrap();
             self.now = self.now.max(time);
-            self.happen(scheduled);
+            self.handle_event(scheduled);
         }
         self.now = self.now.max(end);
     }
 
-    fn happen(&mut self, scheduled: SimEvent) {
+    fn handle_event(&mut self, scheduled: SimEvent) {
         match scheduled {
             SimEvent::Greet(conn) => self.greet(conn),
             SimEvent::ToNode(conn, frame) => self.arrive_at_node(conn, &frame),
@@ -310,7 +310,9 @@ impl World {
                 }
             }
             SimEvent::Serve(conn, id) => self.serve(conn, id),
-            SimEvent::Answered(conn, id, body) => self.answered(conn, id, body.map(|body| *body)),
+            SimEvent::Answered(conn, id, body) => {
+                self.finish_request(conn, id, body.map(|body| *body))
+            }
             SimEvent::Lost(conn) => self.lost_by_node(conn),
             SimEvent::Closed(conn, cause) => self.closed(conn, cause),
             SimEvent::Outcome(conn, wire, id, body) => {
@@ -407,12 +409,12 @@ impl World {
             return;
         };
         // Timers are late more often than not.
-        let late = if self.rng.chance(50.0) {
+        let timer_lag = if self.rng.chance(50.0) {
             0
         } else {
             self.rng.within(0, 2 * MS)
         };
-        let wake = wake.max(self.now + 1) + late;
+        let wake = wake.max(self.now + 1) + timer_lag;
         if self.wake_at.is_none_or(|at| wake < at) {
             self.wake_at = Some(wake);
             self.at(wake, SimEvent::Wake);
@@ -540,7 +542,7 @@ impl World {
         {
             if !finished {
                 let name = ended.subscription.name.clone();
-                self.watch.disowned(&name);
+                self.watch.forget_subscription(&name);
                 let key = (name.clone(), ended.subscription.generation);
                 if let Some(stream) = self.cluster.by_generation.get(&key) {
                     let stream = &self.cluster.streams[*stream];
@@ -584,9 +586,9 @@ impl World {
             let state = if session.waiting.remove(&target).is_some() {
                 frames.push(reply(target, cancelled(CancellationStage::BeforeAdmission)));
                 CancelState::Requested
-            } else if let Some(answered) = session.serving.get_mut(&target) {
-                if !*answered && self.rng.chance(50.0) {
-                    *answered = true;
+            } else if let Some(is_answered) = session.serving.get_mut(&target) {
+                if !*is_answered && self.rng.chance(50.0) {
+                    *is_answered = true;
                     frames.push(reply(target, cancelled(CancellationStage::AfterAdmission)));
                     // An attach answered so attaches nothing (K-1).
                     if let Some(domain) = session.attaching.remove(&target) {
@@ -668,11 +670,11 @@ impl World {
                 SimEvent::Answered(conn, id, answer.body.map(Box::new)),
             );
         } else {
-            self.answered(conn, id, answer.body);
+            self.finish_request(conn, id, answer.body);
         }
     }
 
-    fn answered(&mut self, conn: ConnId, id: u64, body: Option<ReplyBody>) {
+    fn finish_request(&mut self, conn: ConnId, id: u64, body: Option<ReplyBody>) {
         let Some(session) = self.cluster.sessions.get_mut(&conn) else {
             return;
         };
@@ -839,13 +841,13 @@ impl World {
     }
 
     /// Another node leads, or none; every node hears of it now or later.
-    fn elect(&mut self, leader: Option<usize>, everywhere: bool) {
+    fn elect(&mut self, leader: Option<usize>, notify_all: bool) {
         self.note(|| format!("leader {leader:?}"));
         self.cluster.leader = leader;
         for node in 0..self.cluster.nodes.len() {
-            if everywhere || self.rng.chance(70.0) {
+            if notify_all || self.rng.chance(70.0) {
                 self.cluster.nodes[node].view = leader;
-                let news = leadership(self.cluster.leadership(node));
+                let leadership_frame = leadership(self.cluster.leadership(node));
                 let conns: Vec<_> = self
                     .cluster
                     .sessions
@@ -854,7 +856,7 @@ impl World {
                     .map(|(conn, _)| *conn)
                     .collect();
                 for conn in conns {
-                    self.put(conn, news.clone());
+                    self.put(conn, leadership_frame.clone());
                 }
             }
         }

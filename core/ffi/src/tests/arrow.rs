@@ -112,11 +112,11 @@ fn compare(
             .map(|value| value.as_str());
         prop_assert_eq!(redacted, declared.sensitive.then_some("true"));
         for (row, cells) in rows.iter().enumerate() {
-            let wanted = match &cells[column] {
+            let expected = match &cells[column] {
                 CellValue::RedactedCell => &CellValue::NullCell,
                 value => value,
             };
-            prop_assert_eq!(exact(&value(array.as_ref(), row)), exact(wanted));
+            prop_assert_eq!(exact(&value(array.as_ref(), row)), exact(expected));
         }
     }
     Ok(())
@@ -209,24 +209,24 @@ fn redacted_cells() {
 fn errors_leave_outputs_untouched() {
     let fields = vec![field("a", scalar(ScalarType::U8))];
     let event = Owned::rows(schema(fields), None, &[vec![u8_cell(4)]]);
-    let lost = Owned::of(EventKind::DeliveryLost { rows: 1 });
+    let loss_event = Owned::of(EventKind::DeliveryLost { rows: 1 });
     let mut batch = null_mut();
     // SAFETY: the output is writable.
     unsafe {
-        for (refused, number) in [
+        for (error, number) in [
             (nxx_event_batch(event.0, 3, &mut batch), INVALID_ARGUMENT),
             (nxx_event_batch(event.0, 1, null_mut()), INVALID_ARGUMENT),
             (nxx_event_batch(null(), 1, &mut batch), INVALID_ARGUMENT),
-            (nxx_event_batch(lost.0, 1, &mut batch), TYPE),
+            (nxx_event_batch(loss_event.0, 1, &mut batch), TYPE),
         ] {
-            assert_eq!(kind(refused), number);
+            assert_eq!(kind(error), number);
         }
     }
     assert!(batch.is_null());
 }
 
 /// Concatenates events, and returns the number of events and rows in the batch.
-fn joined(events: &[&Owned]) -> Result<(usize, usize), i32> {
+fn join_events(events: &[&Owned]) -> Result<(usize, usize), i32> {
     let events: Vec<_> = events.iter().map(|event| event.0.cast_const()).collect();
     let (mut taken, mut batch) = (0, null_mut());
     // SAFETY: the outputs are writable, and the batch is released once.
@@ -258,20 +258,23 @@ fn concat_stops_at_schema_change_or_limit() {
         event(number(), &[u8_cell(3)]),
     );
     let other = event(field("a", scalar(ScalarType::String)), &[text("x")]);
-    assert_eq!(joined(&[&one, &two, &other]), Ok((2, 3)));
-    assert_eq!(joined(&[&other, &one]), Ok((1, 1)));
+    assert_eq!(join_events(&[&one, &two, &other]), Ok((2, 3)));
+    assert_eq!(join_events(&[&other, &one]), Ok((1, 1)));
     // Each event alone reaches the element limit.
-    let large = || {
+    let large_event = || {
         event(
             nullable("a", fixed(scalar(ScalarType::U8), 1 << 23)),
             &[CellValue::NullCell],
         )
     };
-    assert_eq!(joined(&[&large(), &large()]), Ok((1, 1)));
-    let lost = Owned::of(EventKind::DeliveryLost { rows: 1 });
-    assert_eq!(joined(&[&one, &lost]), Err(TYPE));
-    assert_eq!(joined(&[&one, &Owned(null_mut())]), Err(INVALID_ARGUMENT));
-    assert_eq!(joined(&[]), Err(INVALID_ARGUMENT));
+    assert_eq!(join_events(&[&large_event(), &large_event()]), Ok((1, 1)));
+    let loss_event = Owned::of(EventKind::DeliveryLost { rows: 1 });
+    assert_eq!(join_events(&[&one, &loss_event]), Err(TYPE));
+    assert_eq!(
+        join_events(&[&one, &Owned(null_mut())]),
+        Err(INVALID_ARGUMENT)
+    );
+    assert_eq!(join_events(&[]), Err(INVALID_ARGUMENT));
 }
 
 #[test]
@@ -283,7 +286,11 @@ fn null_list_memory_is_bounded() {
         let event = Owned::rows(schema(vec![declared]), None, &[vec![CellValue::NullCell]]);
         assert_eq!(import(&event, 1).unwrap_err(), TYPE);
     }
-    let hidden = sensitive("a", fixed(scalar(ScalarType::F64), 1 << 30));
-    let event = Owned::rows(schema(vec![hidden]), None, &[vec![CellValue::RedactedCell]]);
+    let sensitive_field = sensitive("a", fixed(scalar(ScalarType::F64), 1 << 30));
+    let event = Owned::rows(
+        schema(vec![sensitive_field]),
+        None,
+        &[vec![CellValue::RedactedCell]],
+    );
     assert_eq!(import(&event, 1).unwrap_err(), TYPE);
 }

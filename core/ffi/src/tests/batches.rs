@@ -194,7 +194,7 @@ fn readers_reject_bad_indexes_and_types() {
     // SAFETY: the batch is valid, and the buffer lengths are correct.
     unsafe {
         let values = bytes.as_mut_ptr().cast();
-        for (error, wanted) in [
+        for (error, expected_kind) in [
             (nx_batch_cells(batch.0, 3, 0, &mut count), INVALID_ARGUMENT),
             (nx_batch_cells(batch.0, 0, 3, &mut count), INVALID_ARGUMENT),
             (nx_batch_cells(batch.0, 0, 0, null_mut()), INVALID_ARGUMENT),
@@ -270,7 +270,7 @@ fn readers_reject_bad_indexes_and_types() {
                 INVALID_ARGUMENT,
             ),
         ] {
-            assert_eq!(kind(error), wanted);
+            assert_eq!(kind(error), expected_kind);
         }
     }
 }
@@ -289,7 +289,7 @@ fn builder_keeps_state_after_error() {
             INVALID_ARGUMENT
         );
         fill(builder);
-        for (error, wanted) in [
+        for (error, expected_kind) in [
             (
                 nx_batch_builder_states(builder, 1, [1_u8, 2, 1].as_ptr(), 3),
                 INVALID_ARGUMENT,
@@ -359,7 +359,7 @@ fn builder_keeps_state_after_error() {
                 INVALID_ARGUMENT,
             ),
         ] {
-            assert_eq!(kind(error), wanted);
+            assert_eq!(kind(error), expected_kind);
         }
         assert_eq!(kind(nx_batch_builder_finish(builder, &mut batch)), 0);
         nx_batch_builder_free(builder);
@@ -521,16 +521,16 @@ fn addresses(data: &arrow_data::ArrayData, pointers: &mut Vec<usize>) {
 fn arrow_round_trip() {
     let batch = sample();
     let rows = export(&batch);
-    let copied = import(&sample_schema(), &rows).unwrap();
-    assert_eq!(copied.ipc(), batch.ipc());
+    let copy = import(&sample_schema(), &rows).unwrap();
+    assert_eq!(copy.ipc(), batch.ipc());
     // The copy owns its buffers and outlives the source.
     drop((rows, batch));
     let (mut ipc, mut len) = (null(), 0);
     // SAFETY: the batch is valid, and the outputs are writable.
-    unsafe { assert_eq!(kind(nx_batch_ipc(copied.0, &mut ipc, &mut len)), 0) };
+    unsafe { assert_eq!(kind(nx_batch_ipc(copy.0, &mut ipc, &mut len)), 0) };
     let stream = ipc as usize..ipc as usize + len;
-    let rows = export(&copied);
-    drop(copied);
+    let rows = export(&copy);
+    drop(copy);
     let mut pointers = Vec::new();
     addresses(&rows.to_data(), &mut pointers);
     assert!(pointers.len() > 5 && pointers.iter().all(|address| stream.contains(address)));
@@ -564,7 +564,7 @@ fn imports_sliced_table() {
 #[test]
 fn rejects_non_table_and_inconsistent_streams() {
     let schema = Schema::new(vec![field("a", scalar(ScalarType::I32))]);
-    let refused = |arrow_type: &DataType, arrays: Vec<FFI_ArrowArray>| {
+    let import_error = |arrow_type: &DataType, arrays: Vec<FFI_ArrowArray>| {
         let arrow_type = FFI_ArrowSchema::try_from(arrow_type).unwrap();
         let (kind, message) = import_stream(&schema, Source::stream(arrow_type, arrays))
             .err()
@@ -573,9 +573,9 @@ fn rejects_non_table_and_inconsistent_streams() {
         message
     };
     let column = || FFI_ArrowArray::new(&numbers(vec![Some(1)]).to_data());
-    assert!(refused(&DataType::Int32, vec![column()]).contains("one column"));
+    assert!(import_error(&DataType::Int32, vec![column()]).contains("one column"));
     let arrow_type = DataType::Struct(vec![Field::new("a", DataType::Int32, false)].into());
-    refused(&arrow_type, vec![column()]);
+    import_error(&arrow_type, vec![column()]);
     let mut stream = ArrowArrayStream::empty();
     stream.private_data = std::ptr::dangling_mut();
     assert!(import_stream(&schema, stream)
@@ -592,7 +592,7 @@ fn hostile_arrays_are_refused() {
     let offsets = |ends: [i64; 4]| Buffer::from_vec(ends.to_vec());
     let numbers = numbers(vec![Some(1), Some(2), Some(3)]).to_data();
     let text = scalar(ScalarType::String);
-    let large = |ends| {
+    let large_strings = |ends| {
         (
             DataType::LargeUtf8,
             vec![offsets(ends), texts.clone()],
@@ -603,9 +603,9 @@ fn hostile_arrays_are_refused() {
     let item = Arc::new(Field::new("item", DataType::Int32, true));
     let views = DataType::ListView(Arc::clone(&item));
     let words = |words: [i32; 3]| Buffer::from_vec(words.to_vec());
-    for (wanted, (kind, buffers, children)) in [
-        (text.clone(), large([0, 5, 2, 6])),
-        (text.clone(), large([-1, 2, 3, 6])),
+    for (expected_type, (kind, buffers, children)) in [
+        (text.clone(), large_strings([0, 5, 2, 6])),
+        (text.clone(), large_strings([-1, 2, 3, 6])),
         (
             text.clone(),
             (
@@ -649,8 +649,8 @@ fn hostile_arrays_are_refused() {
         // SAFETY: as above.
         let array = FFI_ArrowArray::new(&unsafe { rows.build_unchecked() });
         let stream = Source::stream(FFI_ArrowSchema::try_from(&fields).unwrap(), vec![array]);
-        let refused = import_stream(&Schema::new(vec![field("a", wanted)]), stream);
-        assert_eq!(refused.err().unwrap().0, INVALID_ARGUMENT, "{kind}");
+        let import_result = import_stream(&Schema::new(vec![field("a", expected_type)]), stream);
+        assert_eq!(import_result.err().unwrap().0, INVALID_ARGUMENT, "{kind}");
     }
 }
 

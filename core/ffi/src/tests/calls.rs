@@ -50,14 +50,14 @@ fn connect_with(
     let mut out = null_mut();
     if options.is_null() {
         // SAFETY: as above.
-        let same = unsafe {
+        let connect_error = unsafe {
             nx_session_connect(
                 server.0, server.1, domain.0, domain.1, username.0, username.1, password.0,
                 password.1, cancel, &mut out,
             )
         };
         assert!(out.is_null());
-        let (one, other) = (take(error), take(same));
+        let (one, other) = (take(error), take(connect_error));
         assert_eq!(one, other);
         return one;
     }
@@ -68,7 +68,7 @@ const SERVER: Text = Some(b"http://127.0.0.1:9");
 
 #[test]
 fn invalid_connect_arguments() {
-    let refused = [
+    let invalid_calls = [
         (connect(None, None, None, None, null()), "server"),
         (connect(Some(b""), None, None, None, null()), "server"),
         (
@@ -95,7 +95,7 @@ fn invalid_connect_arguments() {
             "colon",
         ),
     ];
-    for ((kind, message), names) in refused {
+    for ((kind, message), names) in invalid_calls {
         assert_eq!(kind, INVALID_ARGUMENT, "{message}");
         assert!(message.contains(names), "{message}");
     }
@@ -285,14 +285,14 @@ fn option_setters_validate() {
     );
     // SAFETY: the options are valid, or NULL, and freed once.
     unsafe {
-        for (millis, wanted) in [(0, INVALID_ARGUMENT), (1, 0), (u64::MAX, 0)] {
+        for (millis, expected_kind) in [(0, INVALID_ARGUMENT), (1, 0), (u64::MAX, 0)] {
             assert_eq!(
                 kind(nxx_connect_options_request_timeout(options, millis)),
-                wanted
+                expected_kind
             );
             assert_eq!(
                 kind(nxx_connect_options_retry_timeout(options, millis)),
-                wanted
+                expected_kind
             );
         }
         assert_eq!(

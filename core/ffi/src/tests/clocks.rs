@@ -107,8 +107,8 @@ fn accessors_depend_on_event_kind() {
             [TYPE; 5],
         ),
     ];
-    for (carried, number, kinds) in cases {
-        let event = event(carried);
+    for (payload, number, kinds) in cases {
+        let event = event(payload);
         // SAFETY: the event is valid, released as often as it is held.
         unsafe {
             assert_eq!(nx_clock_event_kind_of(event), number);
@@ -131,7 +131,7 @@ fn accessors_accept_null_outputs() {
         generation: 9,
         tick: TICK,
     });
-    let followed = clock(paced(), Some(TICK));
+    let followed_clock = clock(paced(), Some(TICK));
     let (mut period, mut skew, mut origin, mut anchor, mut rate) = (0, 0, 0, 0, 0.0);
     let (mut id, mut boundary, mut utc, mut logical) = (0, 0, 0, 0);
     let none: *mut u64 = null_mut();
@@ -147,16 +147,17 @@ fn accessors_accept_null_outputs() {
         );
         assert_eq!(kind(read), 0);
         assert_eq!((period, skew, origin, anchor, rate), (10, 2, -50, 100, 2.5));
-        let nothing = nx_clock_event_paced(state, none, none, null_mut(), null_mut(), null_mut());
-        assert_eq!(kind(nothing), 0);
+        let null_output_error =
+            nx_clock_event_paced(state, none, none, null_mut(), null_mut(), null_mut());
+        assert_eq!(kind(null_output_error), 0);
         let read = nx_clock_event_tick(tick, &mut id, &mut boundary, &mut utc, &mut logical);
         assert_eq!(kind(read), 0);
         assert_eq!((id, boundary, utc, logical), (4, -3, 5, i64::MAX));
-        let nothing = nx_clock_event_tick(tick, none, null_mut(), null_mut(), null_mut());
-        assert_eq!(kind(nothing), 0);
+        let null_output_error = nx_clock_event_tick(tick, none, null_mut(), null_mut(), null_mut());
+        assert_eq!(kind(null_output_error), 0);
         (period, id) = (0, 0);
         let read = nx_domain_clock_paced(
-            followed,
+            followed_clock,
             &mut period,
             none,
             null_mut(),
@@ -165,40 +166,44 @@ fn accessors_accept_null_outputs() {
         );
         assert_eq!((kind(read), period), (0, 10));
         assert!(nx_domain_clock_tick(
-            followed,
+            followed_clock,
             &mut id,
             null_mut(),
             null_mut(),
             null_mut()
         ));
         assert_eq!(id, 4);
-        assert_eq!(nx_domain_clock_generation(followed), 9);
-        assert_eq!(nx_domain_clock_state(followed), 4);
+        assert_eq!(nx_domain_clock_generation(followed_clock), 9);
+        assert_eq!(nx_domain_clock_state(followed_clock), 4);
         for error_kind in [
             kind(nx_clock_event_generation(state, null_mut())),
             kind(nx_clock_event_state(state, null_mut())),
             kind(nx_clock_event_end_reason(state, null_mut())),
-            kind(nx_domain_clock_logical_time_at(followed, 0, null_mut())),
+            kind(nx_domain_clock_logical_time_at(
+                followed_clock,
+                0,
+                null_mut(),
+            )),
             kind(nx_domain_clock_wall_duration_until(
-                followed,
+                followed_clock,
                 0,
                 0,
                 null_mut(),
             )),
             kind(nx_domain_clock_admission_window(
-                followed,
+                followed_clock,
                 0,
                 null_mut(),
                 null_mut(),
                 null_mut(),
             )),
-            kind(nx_domain_clock_admits(followed, 0, 0, null_mut())),
+            kind(nx_domain_clock_admits(followed_clock, 0, 0, null_mut())),
         ] {
             assert_eq!(error_kind, INVALID_ARGUMENT);
         }
         nx_clock_event_release(state);
         nx_clock_event_release(tick);
-        nx_domain_clock_release(followed);
+        nx_domain_clock_release(followed_clock);
     }
 }
 
@@ -207,31 +212,42 @@ fn accessors_accept_null_outputs() {
 fn projections() {
     let (mut logical, mut wait, mut has, mut first, mut last, mut admits) =
         (0, 0, false, 7, 7, false);
-    let fast = clock(paced(), None);
+    let fast_clock = clock(paced(), None);
     let unpaced = clock(DomainClockObservedState::UnpacedDomainClock, None);
     // SAFETY: the clocks are valid, and the outputs are writable.
     unsafe {
         // 30 ns of wall time are 75 of logical time.
         assert_eq!(
-            kind(nx_domain_clock_logical_time_at(fast, 130, &mut logical)),
+            kind(nx_domain_clock_logical_time_at(
+                fast_clock,
+                130,
+                &mut logical
+            )),
             0
         );
         assert_eq!(logical, 25);
         assert_eq!(
             kind(nx_domain_clock_wall_duration_until(
-                fast, 130, 50, &mut wait
+                fast_clock, 130, 50, &mut wait
             )),
             0
         );
         assert_eq!(wait, 10);
-        let window = nx_domain_clock_admission_window(fast, 130, &mut has, &mut first, &mut last);
+        let window =
+            nx_domain_clock_admission_window(fast_clock, 130, &mut has, &mut first, &mut last);
         assert_eq!((kind(window), has, first, last), (0, true, -50, 20));
-        assert_eq!(kind(nx_domain_clock_admits(fast, 130, 22, &mut admits)), 0);
+        assert_eq!(
+            kind(nx_domain_clock_admits(fast_clock, 130, 22, &mut admits)),
+            0
+        );
         assert!(admits);
-        assert_eq!(kind(nx_domain_clock_admits(fast, 130, 23, &mut admits)), 0);
+        assert_eq!(
+            kind(nx_domain_clock_admits(fast_clock, 130, 23, &mut admits)),
+            0
+        );
         assert!(!admits);
-        let far = nx_domain_clock_logical_time_at(fast, i64::MAX, &mut logical);
-        assert_eq!(kind(far), INVALID_ARGUMENT);
+        let overflow_error = nx_domain_clock_logical_time_at(fast_clock, i64::MAX, &mut logical);
+        assert_eq!(kind(overflow_error), INVALID_ARGUMENT);
         let window = nx_domain_clock_admission_window(unpaced, 0, &mut has, &mut first, &mut last);
         assert_eq!((kind(window), has, first, last), (0, false, -50, 20));
         assert_eq!(
@@ -256,7 +272,7 @@ fn projections() {
             null_mut(),
             null_mut()
         ));
-        nx_domain_clock_release(fast);
+        nx_domain_clock_release(fast_clock);
         nx_domain_clock_release(unpaced);
         for (state, number) in [
             (DomainClockObservedState::StoppedDomainClock, 1),
@@ -298,7 +314,7 @@ fn null_handles() {
         let none = null_mut();
         assert!(!nx_domain_clock_tick(null(), null_mut(), none, none, none));
         let (mut logical, mut wait, mut flag) = (0, 0, false);
-        for refused in [
+        for error_kind in [
             kind(nx_domain_clock_paced(
                 null(),
                 null_mut(),
@@ -318,10 +334,10 @@ fn null_handles() {
             )),
             kind(nx_domain_clock_admits(null(), 0, 0, &mut flag)),
         ] {
-            assert_eq!(refused, INVALID_ARGUMENT);
+            assert_eq!(error_kind, INVALID_ARGUMENT);
         }
         let (mut event, mut clock) = (null_mut(), null_mut());
-        for refused in [
+        for error_kind in [
             kind(nx_session_next_clock_event(null_mut(), null(), &mut event)),
             kind(nx_session_next_clock_event(null_mut(), null(), null_mut())),
             kind(nx_session_domain_clock(
@@ -332,7 +348,7 @@ fn null_handles() {
             )),
             kind(nx_session_domain_clock(null(), null(), 0, null_mut())),
         ] {
-            assert_eq!(refused, INVALID_ARGUMENT);
+            assert_eq!(error_kind, INVALID_ARGUMENT);
         }
     }
 }

@@ -163,9 +163,9 @@ fn null_handles() {
         nx_consumer_contract(null(), null_mut(), null_mut());
         nx_producer_grant(null(), null_mut(), null_mut(), null_mut(), null_mut());
         nx_consumer_grant(null(), null_mut(), null_mut(), null_mut(), null_mut());
-        let no = null_mut::<u64>();
-        nx_producer_policy(null(), null_mut(), no, no, no, no);
-        nx_consumer_policy(null(), null_mut(), no, no, no, no);
+        let null_out = null_mut::<u64>();
+        nx_producer_policy(null(), null_mut(), null_out, null_out, null_out, null_out);
+        nx_consumer_policy(null(), null_mut(), null_out, null_out, null_out, null_out);
         nx_submission_outcome_message(null(), null_mut(), null_mut());
         let (mut schema, mut producer, mut consumer) = (null_mut(), null_mut(), null_mut());
         let (mut outcome, mut delivery, mut batch) = (null_mut(), null_mut(), null_mut());

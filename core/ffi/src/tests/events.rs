@@ -338,13 +338,13 @@ fn retain_keeps_borrows_valid() {
 
 #[test]
 fn non_row_event_details() {
-    let lost = EventKind::DeliveryLost { rows: 5 };
+    let loss_event = EventKind::DeliveryLost { rows: 5 };
     let skipped = EventKind::RowsSkipped {
         rows: 6,
         cause: RowsSkippedCause::EncodingFailed,
         message: "why".to_owned(),
     };
-    let ended = EventKind::Ended {
+    let end_event = EventKind::Ended {
         reason: SubscriptionEndReason::RelayChanged,
         message: "gone".to_owned(),
     };
@@ -352,18 +352,18 @@ fn non_row_event_details() {
         message: "gap".to_owned(),
     };
     let overflow = EventKind::Overflow { dropped: 9 };
-    let failed = EventKind::RestorationFailed {
+    let failure_event = EventKind::RestorationFailed {
         cause: nervix_engine::RestorationCause::Failed,
         retry_after_ns: 1,
         message: "no".to_owned(),
     };
     let all = [
-        (lost, 2, 5, None, None, Some("")),
+        (loss_event, 2, 5, None, None, Some("")),
         (skipped, 3, 6, None, Some(3), Some("why")),
-        (ended, 4, 0, Some(2), None, Some("gone")),
+        (end_event, 4, 0, Some(2), None, Some("gone")),
         (interrupted, 5, 0, None, None, Some("gap")),
         (overflow, 6, 0, None, None, None),
-        (failed, 7, 0, None, None, Some("no")),
+        (failure_event, 7, 0, None, None, Some("no")),
     ];
     for (event, number, count, reason, cause, message) in all {
         let event = Owned::of(event);
@@ -485,22 +485,23 @@ proptest! {
         for (part, rows, fields) in parts {
             let rows = rows.unwrap_or_default();
             for column in 0..fields.len() {
-                let sent: Vec<&CellValue> = rows.iter().map(|row| &row[column]).collect();
-                let expected: Vec<u8> = sent.iter().map(|value| match value {
+                let sent_cells: Vec<&CellValue> = rows.iter().map(|row| &row[column]).collect();
+                let expected: Vec<u8> = sent_cells.iter().map(|value| match value {
                     CellValue::NullCell => 2,
                     CellValue::RedactedCell => 3,
                     _ => 1,
                 }).collect();
                 prop_assert_eq!(states(&event, part, column, rows.len()).unwrap(), expected);
-                let width = sent.iter().find_map(|value| native(value)).map(|bytes| bytes.len());
+                let width =
+                    sent_cells.iter().find_map(|value| native(value)).map(|bytes| bytes.len());
                 if let Some(width) = width {
-                    let expected: Vec<u8> = sent.iter()
+                    let expected: Vec<u8> = sent_cells.iter()
                         .flat_map(|value| native(value).unwrap_or(vec![0; width])).collect();
                     prop_assert_eq!(values(&event, part, column, rows.len() * width).unwrap(),
                         expected);
                 }
                 if let Ok((offsets, data)) = varlen(&event, part, column, rows.len()) {
-                    for (row, value) in sent.iter().enumerate() {
+                    for (row, value) in sent_cells.iter().enumerate() {
                         let range = offsets[row] as usize..offsets[row + 1] as usize;
                         let octets = match value {
                             CellValue::StringCell(cell) => Some(cell.value.clone().into_bytes()),

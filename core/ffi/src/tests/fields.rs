@@ -67,8 +67,8 @@ fn schema_requires_complete_fields() {
         );
         assert_eq!(fields.element(12, 0), 0);
         assert_eq!(kind(nxx_fields_schema(fields.0, &mut schema)), 0);
-        let built = &*schema;
-        assert_eq!(built.fields, fields.complete().unwrap());
+        let schema_ref = &*schema;
+        assert_eq!(schema_ref.fields, fields.complete().unwrap());
         nx_schema_free(schema);
     }
 }
@@ -151,8 +151,8 @@ fn invalid_field_leaves_state_unchanged() {
     assert_eq!(fields.element(FIXED_LIST, 0), INVALID_ARGUMENT);
     assert_eq!(fields.element(99, 0), INVALID_ARGUMENT);
     assert_eq!(fields.element(1, 0), 0);
-    let only = field("a", fixed(scalar(ScalarType::U8), i32::MAX as u32));
-    assert_eq!(fields.complete().unwrap(), [only]);
+    let only_field = field("a", fixed(scalar(ScalarType::U8), i32::MAX as u32));
+    assert_eq!(fields.complete().unwrap(), [only_field]);
 }
 
 // rule: B-12

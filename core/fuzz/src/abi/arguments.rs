@@ -104,7 +104,9 @@ impl Harness<'_> {
             return Ok(true);
         }
         for (name, takes) in function.takes {
-            let preset = overrides.iter().find(|(wanted, _)| wanted == name);
+            let preset = overrides
+                .iter()
+                .find(|(override_name, _)| override_name == name);
             self.argument(
                 u,
                 function,
@@ -114,7 +116,7 @@ impl Harness<'_> {
             )?;
         }
         let foreign = self.randomize && function.blocks() && u.ratio(1, 50)?;
-        let entered = foreign.then(|| runtime().enter());
+        let runtime_guard = foreign.then(|| runtime().enter());
         let timer = self.timer(u, function, &arguments)?;
         let started_at = Instant::now();
         MAY_PANIC.set(function.takes(&Param::ArrowStream));
@@ -123,7 +125,7 @@ impl Harness<'_> {
         if function.blocks() {
             self.wait_budget = self.wait_budget.saturating_sub(started_at.elapsed());
         }
-        drop(entered);
+        drop(runtime_guard);
         if let Some(timer) = timer {
             timer.join().unwrap();
         }
@@ -159,7 +161,7 @@ impl Harness<'_> {
         };
         tracked.ends = true;
         let wait = Duration::from_micros(u.int_in_range(0..=2000)?);
-        let trigger = Function::named("nx_cancel_trigger").call;
+        let trigger = Function::by_name("nx_cancel_trigger").call;
         Ok(Some(std::thread::spawn(move || {
             std::thread::sleep(wait);
             trigger(&[address]);
@@ -305,22 +307,22 @@ impl Harness<'_> {
             // The schema comes first and brings its array.
             Param::ArrowSchema => {
                 let mut pair = Pair::empty();
-                let without = self.one_in(u, 8)?;
+                let pass_null = self.one_in(u, 8)?;
                 arguments
                     .passed
-                    .push(if without { 0 } else { pair.schema() });
-                Argument::Arrow(pair, !without)
+                    .push(if pass_null { 0 } else { pair.schema() });
+                Argument::Arrow(pair, !pass_null)
             }
             Param::ArrowArray => {
                 let Some(Argument::Arrow(pair, _)) = arguments.values.last_mut() else {
                     unreachable!("a schema comes before its array");
                 };
-                let without = self.randomize && u.ratio(1, 30)?;
+                let pass_null = self.randomize && u.ratio(1, 30)?;
                 arguments
                     .passed
-                    .push(if without { 0 } else { pair.array() });
-                arguments.refused |= without;
-                Argument::Number(u64::from(!without))
+                    .push(if pass_null { 0 } else { pair.array() });
+                arguments.refused |= pass_null;
+                Argument::Number(u64::from(!pass_null))
             }
             Param::ArrowStream => {
                 let mut stream = Stream::of(self.pair(u)?);
@@ -360,7 +362,7 @@ impl Harness<'_> {
     /// Returns a token that expires soon, was triggered, or will be triggered by `timer`.
     fn token(&mut self, u: &mut Unstructured<'_>, function: &Function) -> Result<u64> {
         if self.randomize && u.ratio(1, 3)? {
-            let own = |tracked: &&TrackedHandle| {
+            let is_usable_token = |tracked: &&TrackedHandle| {
                 tracked.object == Object::Cancel
                     && (tracked.ends || !tracked.lent)
                     && !tracked.slices
@@ -368,7 +370,7 @@ impl Harness<'_> {
             let candidates: Vec<u64> = self
                 .tracked
                 .iter()
-                .filter(own)
+                .filter(is_usable_token)
                 .map(|tracked| tracked.address)
                 .collect();
             if !candidates.is_empty() {
@@ -384,7 +386,7 @@ impl Harness<'_> {
             false => self.wait_budget.as_millis() as u64,
         };
         let mut token = Memory::output(8, 0);
-        let error = (Function::named("nx_cancel_with_deadline").call)(&[millis, token.address()]);
+        let error = (Function::by_name("nx_cancel_with_deadline").call)(&[millis, token.address()]);
         assert_eq!(error, 0);
         let mut tracked = TrackedHandle::new(Object::Cancel, token.number());
         tracked.ends = true;
@@ -399,14 +401,14 @@ impl Harness<'_> {
         name: &str,
         arguments: &Arguments,
     ) -> Result<Option<Vec<u8>>> {
-        let several = |texts: &[&str]| -> Vec<Vec<u8>> {
+        let to_byte_strings = |texts: &[&str]| -> Vec<Vec<u8>> {
             texts.iter().map(|text| text.as_bytes().to_vec()).collect()
         };
         let uri = self.node.uri();
-        let (some, free) = match name {
+        let (candidates, free) = match name {
             // None of these needs an external DNS lookup.
             "server" => (
-                several(&[
+                to_byte_strings(&[
                     uri,
                     &format!("{uri}/"),
                     "http://127.0.0.1:1",
@@ -420,28 +422,28 @@ impl Harness<'_> {
                 false,
             ),
             "path" => (
-                several(&[CA_FILE, "/", "/dev/null", "no such file", ""]),
+                to_byte_strings(&[CA_FILE, "/", "/dev/null", "no such file", ""]),
                 false,
             ),
             "domain" if function.name.contains("connect") => {
-                (several(&["d", "p", "nowhere", ""]), true)
+                (to_byte_strings(&["d", "p", "nowhere", ""]), true)
             }
-            "domain" => (several(&["d", "p", "nowhere"]), true),
-            "ingestor" => (several(&["i", "e", "r"]), true),
-            "emitter" => (several(&["e", "i", "r"]), true),
-            "query" | "script" => (several(STATEMENTS), true),
-            "values" => (several(&["[]", "[]", "[1, \"a\"]"]), true),
+            "domain" => (to_byte_strings(&["d", "p", "nowhere"]), true),
+            "ingestor" => (to_byte_strings(&["i", "e", "r"]), true),
+            "emitter" => (to_byte_strings(&["e", "i", "r"]), true),
+            "query" | "script" => (to_byte_strings(STATEMENTS), true),
+            "values" => (to_byte_strings(&["[]", "[]", "[1, \"a\"]"]), true),
             "input" => (
-                several(&["SHOW ", "CREATE SUBSCRIPTION s TO ", "é", ""]),
+                to_byte_strings(&["SHOW ", "CREATE SUBSCRIPTION s TO ", "é", ""]),
                 true,
             ),
-            "name" => (several(&["id", "name", "x"]), true),
-            "reason" => (several(&["no", ""]), true),
+            "name" => (to_byte_strings(&["id", "name", "x"]), true),
+            "reason" => (to_byte_strings(&["no", ""]), true),
             "reference" => (vec![self.reference.clone()], true),
-            "preview_transaction" => (several(&["t"]), true),
+            "preview_transaction" => (to_byte_strings(&["t"]), true),
             "preview_basis" => (vec![vec![1; 32]], true),
             "options" => (
-                several(&[
+                to_byte_strings(&[
                     "",
                     r#"{"cast":true}"#,
                     r#"{"format":"jsonl","ignore_extra":true}"#,
@@ -451,7 +453,7 @@ impl Harness<'_> {
                 true,
             ),
             "block" => (
-                several(&[
+                to_byte_strings(&[
                     "id,name\r\n1e2,\"a\"\"b\"\n,2024-01-31T09:30:00.5+01:00",
                     r#"{"id":1,"name":{"duration":-1},"x":[1.5,"PT1S"]}"#,
                 ]),
@@ -467,7 +469,9 @@ impl Harness<'_> {
                 let end = end.map_or(0, |end| u64::from_ne_bytes(*end)).min(64);
                 (vec![vec![b'x'; end as usize]], true)
             }
-            "username" | "password" | "continuation" | "transaction" => (several(&["a"]), true),
+            "username" | "password" | "continuation" | "transaction" => {
+                (to_byte_strings(&["a"]), true)
+            }
             _ => panic!("{}: no generator for the text {name}", function.name),
         };
         let optional = matches!(
@@ -486,7 +490,7 @@ impl Harness<'_> {
         if optional && (!self.randomize || u.ratio(2, 3)?) || self.one_in(u, 20)? {
             return Ok(None);
         }
-        let mut text = self.one(u, &some)?;
+        let mut text = self.one(u, &candidates)?;
         if free && self.one_in(u, 6)? {
             match u.arbitrary()? {
                 true => generators::damage(u, &mut text)?,
@@ -557,17 +561,17 @@ impl Harness<'_> {
         match object {
             _ if *address == 0 => 0,
             Object::Event if number("part") == Some(2) => 1,
-            Object::Event => (Function::named("nx_event_row_count").call)(&[*address]) as usize,
+            Object::Event => (Function::by_name("nx_event_row_count").call)(&[*address]) as usize,
             Object::Batch => {
                 let mut cells = Memory::output(8, 0);
                 let (column, level) = (number("column").unwrap_or(0), number("level").unwrap_or(0));
-                let error = (Function::named("nx_batch_cells").call)(&[
+                let error = (Function::by_name("nx_batch_cells").call)(&[
                     *address,
                     column,
                     level,
                     cells.address(),
                 ]);
-                (Function::named("nx_error_free").call)(&[error]);
+                (Function::by_name("nx_error_free").call)(&[error]);
                 if error == 0 {
                     cells.number() as usize
                 } else {

@@ -54,10 +54,10 @@ impl Memory {
 
     /// Reads the buffer as an integer.
     pub fn number(&self) -> u64 {
-        let mut wide = [0; 8];
+        let mut buffer = [0; 8];
         let value = self.value();
-        wide[..value.len()].copy_from_slice(value);
-        u64::from_ne_bytes(wide)
+        buffer[..value.len()].copy_from_slice(value);
+        u64::from_ne_bytes(buffer)
     }
 }
 

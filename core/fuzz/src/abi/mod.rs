@@ -77,9 +77,9 @@ pub struct Function {
 }
 
 impl Function {
-    fn named(name: &str) -> &'static Self {
-        let found = FUNCTIONS.iter().find(|function| function.name == name);
-        found.unwrap_or_else(|| panic!("the headers have no {name}"))
+    fn by_name(name: &str) -> &'static Self {
+        let entry = FUNCTIONS.iter().find(|function| function.name == name);
+        entry.unwrap_or_else(|| panic!("the headers have no {name}"))
     }
 
     fn frees(&self) -> bool {
@@ -95,21 +95,21 @@ impl Function {
         self.takes.len() > 1 && self.takes(&Param::Handle(Object::Cancel))
     }
 
-    fn takes(&self, wanted: &Param) -> bool {
+    fn takes(&self, target: &Param) -> bool {
         let mut takes = self.takes.iter();
-        takes.any(|(_, takes)| format!("{takes:?}") == format!("{wanted:?}"))
+        takes.any(|(_, takes)| format!("{takes:?}") == format!("{target:?}"))
     }
 }
 
 /// Counts a function's calls with all required handles, and its successes.
 struct Count {
-    called: AtomicU32,
+    call_count: AtomicU32,
     succeeded: AtomicU32,
 }
 
 static COUNTS: [Count; 256] = [const {
     Count {
-        called: AtomicU32::new(0),
+        call_count: AtomicU32::new(0),
         succeeded: AtomicU32::new(0),
     }
 }; 256];
@@ -251,9 +251,9 @@ impl<'n> Harness<'n> {
     }
 
     fn step(&mut self, name: &str, overrides: &Overrides) -> bool {
-        let nothing = &mut Unstructured::new(&[]);
-        let done = self.call(nothing, Function::named(name), overrides);
-        matches!(done, Ok(true))
+        let empty_input = &mut Unstructured::new(&[]);
+        let call_result = self.call(empty_input, Function::by_name(name), overrides);
+        matches!(call_result, Ok(true))
     }
 
     fn command(&mut self, domain: &str, query: &str) {
@@ -334,8 +334,8 @@ impl<'n> Harness<'n> {
     }
 
     /// Creates every kind of object not masked by `without`.
-    fn begin(&mut self, without: u8) {
-        let part = |bit: u8| without & (1 << bit) == 0;
+    fn begin(&mut self, skip_mask: u8) {
+        let part = |bit: u8| skip_mask & (1 << bit) == 0;
         self.step("nxx_connect_options_new", &[]);
         for name in [
             "nxx_connect_options_request_timeout",
@@ -358,8 +358,8 @@ impl<'n> Harness<'n> {
         if part(0) {
             self.command("d", "CREATE SUBSCRIPTION own TO r");
             self.step("nx_outcome_subscription", &[]);
-            let own = ("name", Override::Text(b"own"));
-            self.step("nxx_session_subscription", &[own]);
+            let name_override = ("name", Override::Text(b"own"));
+            self.step("nxx_session_subscription", &[name_override]);
             self.command("d", "CREATE SUBSCRIPTION s TO r");
         }
         if part(1) {
@@ -559,8 +559,8 @@ impl<'n> Harness<'n> {
             }
             _ => {
                 self.fields(FIELDS);
-                let nowhere = ("ingestor", Override::Text(b"nowhere"));
-                self.step("nx_session_open_ingestor", &[nowhere]);
+                let unknown_ingestor = ("ingestor", Override::Text(b"nowhere"));
+                self.step("nx_session_open_ingestor", &[unknown_ingestor]);
                 self.step("nx_error_open_refusal", &[]);
             }
         }
@@ -593,9 +593,9 @@ impl<'n> Harness<'n> {
                     (Some((_, Param::Handle(object))), Some(last)) if *object == last
                 )
             };
-            let fitting: Vec<&Function> = FUNCTIONS.iter().filter(accepts_last).collect();
-            if !fitting.is_empty() {
-                function = *u.choose(&fitting)?;
+            let candidates: Vec<&Function> = FUNCTIONS.iter().filter(accepts_last).collect();
+            if !candidates.is_empty() {
+                function = *u.choose(&candidates)?;
             }
         }
         Ok(function)
@@ -647,7 +647,7 @@ impl<'n> Harness<'n> {
 
     /// Shares handles with another thread, retaining those that are reference-counted.
     fn lend(&mut self) -> Vec<TrackedHandle> {
-        let mut lent = Vec::new();
+        let mut lent_handles = Vec::new();
         for tracked in &mut self.tracked {
             let (object, address) = (tracked.object, tracked.address);
             let retain = FUNCTIONS.iter().find(|function| {
@@ -656,7 +656,7 @@ impl<'n> Harness<'n> {
             });
             if let Some(retain) = retain {
                 (retain.call)(&[address]);
-                lent.push(TrackedHandle::new(object, address));
+                lent_handles.push(TrackedHandle::new(object, address));
             } else if matches!(
                 object,
                 Object::Session | Object::Producer | Object::Consumer | Object::Cancel
@@ -664,10 +664,10 @@ impl<'n> Harness<'n> {
                 tracked.lent = true;
                 let mut other = TrackedHandle::new(object, address);
                 (other.lent, other.ends) = (true, tracked.ends);
-                lent.push(other);
+                lent_handles.push(other);
             }
         }
-        lent
+        lent_handles
     }
 }
 
@@ -675,10 +675,10 @@ const SCENARIOS: u8 = 13;
 
 /// Seeds for each scenario and its variations.
 pub fn scenarios() -> impl Iterator<Item = Vec<u8>> {
-    let each = (0..SCENARIOS).flat_map(|scenario| (0..4).map(move |way| (scenario, way)));
-    each.map(|(scenario, way)| {
+    let cases = (0..SCENARIOS).flat_map(|scenario| (0..4).map(move |variant| (scenario, variant)));
+    cases.map(|(scenario, variant)| {
         let mut input = vec![0, 0, 1, 1, scenario];
-        input.extend([way & 1, way >> 1, 0, 0]);
+        input.extend([variant & 1, variant >> 1, 0, 0]);
         input
     })
 }
@@ -722,19 +722,19 @@ fn node() -> Node {
 
 fn run_input(data: &[u8]) -> Result<()> {
     let (head, data) = data.split_at(data.len().min(3));
-    let &[some, others, threads] = head else {
+    let &[first_mask, others, threads] = head else {
         return Ok(());
     };
     let node = node();
     let mut harness = Harness::new(&node);
-    harness.begin(some & others);
-    let (mine, others) = match threads % 4 {
+    harness.begin(first_mask & others);
+    let (main_input, others) = match threads % 4 {
         0 => data.split_at(data.len() / 2),
         _ => (data, [].as_slice()),
     };
-    let mine = &mut Unstructured::new(mine);
+    let main_input = &mut Unstructured::new(main_input);
     if others.is_empty() {
-        let _ = harness.run_random_calls(mine);
+        let _ = harness.run_random_calls(main_input);
     } else {
         let mut other = Harness::new(&node);
         other.tracked = harness.lend();
@@ -744,14 +744,14 @@ fn run_input(data: &[u8]) -> Result<()> {
                 let _ = other.run_random_calls(others);
                 other.end(others);
             });
-            let _ = harness.run_random_calls(mine);
+            let _ = harness.run_random_calls(main_input);
         });
         harness
             .tracked
             .iter_mut()
             .for_each(|tracked| tracked.lent = false);
     }
-    harness.end(mine);
+    harness.end(main_input);
     Ok(())
 }
 
@@ -766,7 +766,7 @@ pub fn run(data: &[u8]) {
 fn count_call(function: &Function, complete: bool, succeeded: bool) {
     let count = count(function);
     if complete {
-        count.called.fetch_add(1, Ordering::Relaxed);
+        count.call_count.fetch_add(1, Ordering::Relaxed);
     }
     if succeeded {
         count.succeeded.fetch_add(1, Ordering::Relaxed);
@@ -793,26 +793,26 @@ const NEVER: &[&str] = &[
 /// Returns whether the inputs call every function successfully, and prints the counts. Timeouts are
 /// short, so a slow machine may need several rounds.
 pub fn reach_every_function(inputs: &[Vec<u8>]) -> bool {
-    let reached = |function: &Function| {
+    let coverage_of = |function: &Function| {
         let count = count(function);
-        let called = count.called.load(Ordering::Relaxed);
+        let call_count = count.call_count.load(Ordering::Relaxed);
         let succeeded = count.succeeded.load(Ordering::Relaxed);
-        let covered = called > 0 && (succeeded > 0 || NEVER.contains(&function.name));
-        (called, succeeded, covered)
+        let is_covered = call_count > 0 && (succeeded > 0 || NEVER.contains(&function.name));
+        (call_count, succeeded, is_covered)
     };
     for round in 1..20 {
         inputs.iter().for_each(|input| run(input));
         for number in 0..50 {
             run(&crate::seeds::bytes(1000 * round + number, 4000));
         }
-        if FUNCTIONS.iter().all(|function| reached(function).2) {
+        if FUNCTIONS.iter().all(|function| coverage_of(function).2) {
             break;
         }
     }
     for function in FUNCTIONS {
-        let (called, succeeded, covered) = reached(function);
-        let note = if covered { "" } else { ": not reached" };
-        println!("{:40} {called:6} {succeeded:6}{note}", function.name);
+        let (call_count, succeeded, is_covered) = coverage_of(function);
+        let note = if is_covered { "" } else { ": not reached" };
+        println!("{:40} {call_count:6} {succeeded:6}{note}", function.name);
     }
-    FUNCTIONS.iter().all(|function| reached(function).2)
+    FUNCTIONS.iter().all(|function| coverage_of(function).2)
 }

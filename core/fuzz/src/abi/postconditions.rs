@@ -47,7 +47,7 @@ const REJECTED: u64 = 5;
 
 /// Returns an error's kind, and whether it has a reference and a refusal.
 fn read_error(error: u64) -> (u64, bool, bool) {
-    let call = |name, arguments: &[u64]| (Function::named(name).call)(arguments);
+    let call = |name, arguments: &[u64]| (Function::by_name(name).call)(arguments);
     let kind = call("nx_error_kind_of", &[error]);
     assert!((1..=13).contains(&kind), "the kind of an error is {kind}");
     let (mut text, mut length) = (Memory::output(8, 0), Memory::output(8, 0));
@@ -65,15 +65,15 @@ fn read_error(error: u64) -> (u64, bool, bool) {
     );
     assert!(!message.contains("a bug in the library"), "{message}");
     let mut refusal = Memory::output(4, 0);
-    let refused = call("nx_error_open_refusal", &[error, refusal.address()]) != 0;
-    assert_eq!(refused, !refusal.is_untouched());
-    assert!(!refused || kind == REJECTED && (1..=11).contains(&refusal.number()));
-    let named = call(
+    let has_refusal = call("nx_error_open_refusal", &[error, refusal.address()]) != 0;
+    assert_eq!(has_refusal, !refusal.is_untouched());
+    assert!(!has_refusal || kind == REJECTED && (1..=11).contains(&refusal.number()));
+    let has_reference = call(
         "nx_error_execution_reference",
         &[error, text.address(), length.address()],
     ) != 0;
-    assert!(!named || (1..=128).contains(&length.number()));
-    (kind, named, refused)
+    assert!(!has_reference || (1..=128).contains(&length.number()));
+    (kind, has_reference, has_refusal)
 }
 
 /// Whether the object is reference-counted, so that its address may be returned repeatedly.
@@ -87,10 +87,10 @@ impl Harness<'_> {
     /// Param a new reference to an object.
     fn take(&mut self, object: Object, address: u64) -> &mut TrackedHandle {
         self.last = Some(object);
-        let known = |tracked: &TrackedHandle| {
+        let is_known = |tracked: &TrackedHandle| {
             tracked.object == object && tracked.address == address && !tracked.lent
         };
-        if let Some(at) = self.tracked.iter().position(known) {
+        if let Some(at) = self.tracked.iter().position(is_known) {
             assert!(is_counted(object), "{object:?} handed out twice");
             self.tracked[at].references += 1;
             return &mut self.tracked[at];
@@ -123,10 +123,10 @@ impl Harness<'_> {
             Returns::Bool => result != 0,
             Returns::OneOf(values) => {
                 let number = result as i32;
-                let known = values.contains(&number);
+                let is_known = values.contains(&number);
                 let null_handle = matches!(arguments.values.first(), Some(Argument::Handle(_, 0)));
                 assert!(
-                    if null_handle { number == 0 } else { known },
+                    if null_handle { number == 0 } else { is_known },
                     "{} returns {number}",
                     function.name
                 );
@@ -147,7 +147,7 @@ impl Harness<'_> {
             Returns::Nothing | Returns::Number => complete,
         };
         if matches!(function.returns, Returns::Error) && !succeeded {
-            self.failed(function, result, &arguments);
+            self.check_failure(function, result, &arguments);
         }
         if function.name == "nx_cancel_trigger" {
             self.tracked
@@ -206,12 +206,12 @@ impl Harness<'_> {
                         self.borrowed(function, name, owner, pointer.number(), length.number());
                     }
                 }
-                Argument::Output(output) => self.written(function, name, &output, fails),
+                Argument::Output(output) => self.check_written(function, name, &output, fails),
                 Argument::OutEnum(values, output) => {
-                    self.written(function, name, &output, fails || owner == 0);
-                    let known = values.contains(&(output.number() as u32 as i32));
+                    self.check_written(function, name, &output, fails || owner == 0);
+                    let is_known = values.contains(&(output.number() as u32 as i32));
                     assert!(
-                        known || output.is_untouched(),
+                        is_known || output.is_untouched(),
                         "{} writes {} to {name}",
                         function.name,
                         output.number()
@@ -240,8 +240,8 @@ impl Harness<'_> {
         complete && succeeded
     }
 
-    fn failed(&mut self, function: &Function, error: u64, arguments: &Arguments) {
-        let (kind, named, refused) = read_error(error);
+    fn check_failure(&mut self, function: &Function, error: u64, arguments: &Arguments) {
+        let (kind, has_reference, has_refusal) = read_error(error);
         let name = function.name;
         assert!(
             !arguments.foreign || kind == INVALID_ARGUMENT,
@@ -251,12 +251,12 @@ impl Harness<'_> {
             (name, arguments.values.as_slice())
         {
             assert!(
-                named || *execution == 0,
+                has_reference || *execution == 0,
                 "an execute fails without its reference"
             );
         }
         let opens = ["nx_session_open_ingestor", "nx_session_subscribe_emitter"].contains(&name);
-        assert!(opens || !refused, "{name} is refused like an open");
+        assert!(opens || !has_refusal, "{name} is refused like an open");
         let is_error = |tracked: &TrackedHandle| tracked.object == Object::Error;
         if self
             .tracked
@@ -271,7 +271,7 @@ impl Harness<'_> {
         self.take(Object::Error, error);
     }
 
-    fn written(&mut self, function: &Function, name: &str, output: &Memory, fails: bool) {
+    fn check_written(&mut self, function: &Function, name: &str, output: &Memory, fails: bool) {
         if output.is_null() {
             return;
         }
@@ -314,16 +314,16 @@ impl Harness<'_> {
             length => unsafe { std::slice::from_raw_parts(address as *const u8, length as usize) },
         };
         let of_delivery = function.name.starts_with("nx_delivery_");
-        let exactly = match name {
+        let exact_length = match name {
             "digest" | "fingerprint" | "basis" => Some(32),
             "identity" => Some(16),
             "reference" if of_delivery => Some(16),
             _ => None,
         };
-        if let (Some(exactly), true) = (exactly, owner != 0) {
-            assert_eq!(length, exactly, "{} lends {name}", function.name);
+        if let (Some(exact_length), true) = (exact_length, owner != 0) {
+            assert_eq!(length, exact_length, "{} lends {name}", function.name);
         }
-        let is_text = exactly.is_none() && !["ipc", "frame", "value"].contains(&name);
+        let is_text = exact_length.is_none() && !["ipc", "frame", "value"].contains(&name);
         assert!(
             !is_text || std::str::from_utf8(bytes).is_ok(),
             "{}: {name} is not UTF-8",

@@ -75,10 +75,10 @@ impl Cluster {
         request: &CommandRequest,
         statements: &[split::Statement<'_>],
     ) -> Option<Result<CommandOutcome, RequestRejected>> {
-        let [only] = statements else {
+        let [only_statement] = statements else {
             return None;
         };
-        let statement = parse(only.text).ok()?;
+        let statement = parse(only_statement.text).ok()?;
         if !matches!(statement, Statement::Backup { .. })
             || request.expected_transaction_position.is_some()
             || self.state.lock().transactions.binding(session.id).is_some()
@@ -112,7 +112,7 @@ impl Cluster {
                 return Ok(redirect(&state, reference));
             }
             let known = recorded_outcome(&mut state, reference, &content)
-                .map_err(|bad| invalid("execution_reference", bad.0))?;
+                .map_err(|reference_error| invalid("execution_reference", reference_error.0))?;
             if let Some(outcome) = known {
                 return Ok(outcome);
             }

@@ -79,10 +79,10 @@ impl Endpoints {
 
     /// Removes an ended producer once all its outcomes are sent.
     fn drop_concluded(&mut self, id: ProducerId) {
-        let concluded = |producer: &Producer| {
+        let is_drained = |producer: &Producer| {
             producer.end_sent && producer.outstanding.is_empty() && producer.delayed == 0
         };
-        if self.producers.get(&id).is_some_and(concluded) {
+        if self.producers.get(&id).is_some_and(is_drained) {
             self.producers.remove(&id);
         }
     }
@@ -390,10 +390,10 @@ impl Cluster {
     pub(crate) fn withdraw_read(self: &Arc<Self>, session: &Session, request_id: u64) -> bool {
         self.update(|state| {
             let mut endpoints = self.endpoints.lock();
-            let reading = endpoints.consumers.iter_mut().find(|(_, consumer)| {
+            let reader_entry = endpoints.consumers.iter_mut().find(|(_, consumer)| {
                 consumer.session.id == session.id && consumer.reads.contains(&request_id)
             });
-            let Some((id, consumer)) = reading else {
+            let Some((id, consumer)) = reader_entry else {
                 return false;
             };
             if !state.world.cancel_read(*id, Tag(request_id)) {

@@ -260,8 +260,8 @@ mod tests {
     fn validates_reference_syntax() {
         assert!(is_reference("a-Z_0."));
         assert!(is_reference(&"x".repeat(128)));
-        for bad in ["", "a b", "é", "a/b", &"x".repeat(129)] {
-            assert!(!is_reference(bad), "{bad}");
+        for invalid_reference in ["", "a b", "é", "a/b", &"x".repeat(129)] {
+            assert!(!is_reference(invalid_reference), "{invalid_reference}");
         }
     }
 
@@ -269,14 +269,19 @@ mod tests {
     #[test]
     fn requires_uuid_v7() {
         let mut records = Records::new(15 * MINUTE);
-        for bad in [
+        for invalid_reference in [
             "read-1".to_owned(),
             "018bcfe5-6800-4000-8000-000000000001".to_owned(),
             "018bcfe5-6800-7000-c000-000000000001".to_owned(),
             "018bcfe5x6800-7000-8000-000000000001".to_owned(),
             reference(NOW + 6 * MINUTE, 1),
         ] {
-            assert!(records.admit(NOW, NOW, &bad, &content()).is_err(), "{bad}");
+            assert!(
+                records
+                    .admit(NOW, NOW, &invalid_reference, &content())
+                    .is_err(),
+                "{invalid_reference}"
+            );
         }
         assert!(records
             .admit(NOW, NOW, &reference(NOW + 4 * MINUTE, 1), &content())
@@ -343,21 +348,21 @@ mod tests {
     #[test]
     fn old_references_expire() {
         let (mut records, recorded) = records();
-        let later = NOW + 16 * MINUTE;
+        let later_time = NOW + 16 * MINUTE;
         assert!(matches!(
-            records.admit(later, NOW, &recorded, &content()),
+            records.admit(later_time, NOW, &recorded, &content()),
             Ok(Admission::Expired)
         ));
         assert!(matches!(
-            records.admit(later, NOW, &recorded, &content()),
+            records.admit(later_time, NOW, &recorded, &content()),
             Ok(Admission::Expired)
         ));
         assert!(matches!(
-            records.admit(NOW, later, &reference(NOW, 2), &content()),
+            records.admit(NOW, later_time, &reference(NOW, 2), &content()),
             Ok(Admission::Expired)
         ));
         assert!(matches!(
-            records.admit(later, NOW, &reference(NOW, 3), &content()),
+            records.admit(later_time, NOW, &reference(NOW, 3), &content()),
             Ok(Admission::New)
         ));
         assert!(!records.expire("unknown"));

@@ -523,7 +523,7 @@ impl Cluster {
             preview: request.expected_preview.clone(),
         };
         let recorded = recorded_outcome(state, reference, &content)
-            .map_err(|bad| invalid("execution_reference", bad.0))?;
+            .map_err(|error| invalid("execution_reference", error.0))?;
         if let Some(outcome) = recorded {
             if let Some(status) = &outcome.transaction {
                 state

@@ -171,15 +171,15 @@ fn reply_frames(
     message: &ServerMessage,
 ) -> Vec<OutFrame> {
     let dialect = &session.outbox.dialect;
-    let whole = match cluster.faults.split(session.fault_site(), kind) {
+    let encode_result = match cluster.faults.split(session.fault_site(), kind) {
         None => nervix_wire::encode_server_in(message, dialect),
         Some(Split::Bad(defect)) => match nervix_wire::encode_server_in(message, dialect) {
             Ok(reply) => return parts(corrupt::bad_parts(request_id, &reply, defect, dialect)),
             Err(error) => Err(error),
         },
         Some(Split::Parts { bytes, notices }) => {
-            let encoded = nervix_wire::encode_server_in(message, dialect).and_then(|whole| {
-                nervix_wire::split_reply(request_id, &Bytes::from(whole), dialect, bytes)
+            let encoded = nervix_wire::encode_server_in(message, dialect).and_then(|frame| {
+                nervix_wire::split_reply(request_id, &Bytes::from(frame), dialect, bytes)
             });
             match encoded {
                 Ok(encoded) => {
@@ -193,7 +193,7 @@ fn reply_frames(
             }
         }
     };
-    match whole {
+    match encode_result {
         Ok(bytes) => vec![OutFrame {
             kind,
             bytes: Bytes::from(bytes),

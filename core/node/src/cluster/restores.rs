@@ -162,7 +162,7 @@ impl Cluster {
         match recorded_outcome(&mut state, reference, &execution_content(user, start)) {
             Ok(Some(outcome)) => return Some(RestoreDisposition::CommandOutcome(outcome)),
             Ok(None) => {}
-            Err(bad) => return refusal(RestoreUploadFailure::InvalidStream, bad.0),
+            Err(error) => return refusal(RestoreUploadFailure::InvalidStream, error.0),
         }
         if start.total_bytes > MAX_ARCHIVE_BYTES {
             let message = format!("an archive has at most {MAX_ARCHIVE_BYTES} bytes");
@@ -178,7 +178,7 @@ impl Cluster {
         user: &str,
         start: &RestoreStart,
         archive: &Spool,
-        failing: Option<u64>,
+        failing_step: Option<u64>,
     ) -> RestoreDisposition {
         let _guard = self.archive_lock.lock();
         // Another call may have restored it meanwhile.
@@ -189,7 +189,7 @@ impl Cluster {
         let read = Backup::read(archive);
         let outcome = self.update(|state| {
             let result = read.and_then(|backup| {
-                self.restore_backup(state, &start.statement, archive, backup, failing)
+                self.restore_backup(state, &start.statement, archive, backup, failing_step)
             });
             let (restore, result) = match result {
                 Ok((report, result)) => {
@@ -223,7 +223,7 @@ impl Cluster {
         statement: &str,
         archive: &Spool,
         mut backup: Backup,
-        failing: Option<u64>,
+        failing_step: Option<u64>,
     ) -> Result<(RestoreReport, Result<(), String>), String> {
         let Statement::Restore {
             scope,
@@ -272,7 +272,7 @@ impl Cluster {
             } else if dry_run {
                 RestoreStepOutcome::Planned
             } else {
-                result = if failing == Some(number(at + 1)) {
+                result = if failing_step == Some(number(at + 1)) {
                     Err("failure injected by the control endpoint".to_owned())
                 } else {
                     self.apply(state, *step, existing_user)

@@ -182,7 +182,7 @@ impl Transaction {
     }
 
     /// Returns the text of DESCRIBE TRANSACTION, for all operations or only one.
-    pub(crate) fn describe(&self, only: Option<u64>) -> String {
+    pub(crate) fn describe(&self, operation_filter: Option<u64>) -> String {
         let (accepted, applied) = (self.position(), self.applied);
         let pending = accepted.saturating_sub(applied);
         let mut lines = vec![
@@ -200,7 +200,11 @@ impl Transaction {
         }
         let basis = blake3::Hash::from_bytes(self.preview().planning_basis.bytes);
         lines.push(format!("planning basis: {basis}"));
-        lines.extend(impact::describe(&self.operations, only, applied > 0));
+        lines.extend(impact::describe(
+            &self.operations,
+            operation_filter,
+            applied > 0,
+        ));
         lines.join("\n")
     }
 }
@@ -387,10 +391,10 @@ impl Transactions {
     }
 
     /// Removes a session. A clean close reverts its open transaction.
-    pub(crate) fn close(&mut self, now: i64, session: u64, cleanly: bool) {
+    pub(crate) fn close(&mut self, now: i64, session: u64, is_clean: bool) {
         if let Some(Binding::Bound(id)) = self.bindings.remove(&session) {
             if let Some(transaction) = self.all.get_mut(&id) {
-                if cleanly && transaction.is_open() {
+                if is_clean && transaction.is_open() {
                     transaction.revert(now);
                 }
             }

@@ -13,8 +13,8 @@ use nervix_wire::types::{
 use nervix_wire::{Dialect, ProtocolVersion};
 
 macro_rules! named {
-    ($(#[$about:meta])* $type:ident { $($variant:ident = $name:literal),+ $(,)? }) => {
-        $(#[$about])*
+    ($(#[$attribute:meta])* $type:ident { $($variant:ident = $name:literal),+ $(,)? }) => {
+        $(#[$attribute])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum $type { $($variant),+ }
 

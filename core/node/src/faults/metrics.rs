@@ -684,13 +684,13 @@ mod tests {
         }
         let newest = format!("{:08}", REFERENCE_HISTORY_LEN + 9);
         let report = counts.report(None);
-        let some = counts.report(Some(&[newest.clone(), "00000009".to_owned()]));
+        let filtered_report = counts.report(Some(&[newest.clone(), "00000009".to_owned()]));
         for (kind, times) in [("executed", 1), ("applied", 2)] {
             let by_reference = report.get(kind).and_then(Value::as_object).unwrap();
             assert_eq!(by_reference.len(), REFERENCE_HISTORY_LEN);
             assert!(!by_reference.contains_key("00000009"));
             assert_eq!(by_reference.get(&newest).unwrap(), times);
-            assert_eq!(some.get(kind).unwrap(), &json!({&newest: times}));
+            assert_eq!(filtered_report.get(kind).unwrap(), &json!({&newest: times}));
         }
     }
 
@@ -701,15 +701,15 @@ mod tests {
             counts.session_opened(id, "node-1", "ann");
         }
         counts.session_ended(2, SessionEnd::EndStream);
-        let listed = |report: Value| -> Vec<u64> {
+        let session_ids = |report: Value| -> Vec<u64> {
             let list = report.pointer("/sessions/list").and_then(Value::as_array);
             list.unwrap()
                 .iter()
                 .filter_map(|session| session.get("id")?.as_u64())
                 .collect()
         };
-        assert_eq!(listed(counts.report(None)), [1, 2, 3]);
-        assert_eq!(listed(counts.report(Some(&[]))), [1, 3]);
+        assert_eq!(session_ids(counts.report(None)), [1, 2, 3]);
+        assert_eq!(session_ids(counts.report(Some(&[]))), [1, 3]);
     }
 
     #[test]

@@ -501,7 +501,7 @@ mod tests {
     #[test]
     fn leadership_moves_at_one_frame() {
         let faults = Faults::default();
-        let moved = LeaderMove {
+        let leader_move = LeaderMove {
             direction: Direction::In,
             when: When::Before,
             leader: Some(1),
@@ -513,12 +513,15 @@ mod tests {
             },
             skip: 1,
             count: 1,
-            effect: moved,
+            effect: leader_move,
         });
         let mut commands =
             (0..3).map(|_| faults.leader_move(HERE, Direction::In, "CommandRequest"));
-        assert!(commands.by_ref().take(1).all(|moved| moved.is_none()));
-        assert_eq!(commands.collect::<Vec<_>>(), [Some(moved), None]);
+        assert!(commands
+            .by_ref()
+            .take(1)
+            .all(|leader_move| leader_move.is_none()));
+        assert_eq!(commands.collect::<Vec<_>>(), [Some(leader_move), None]);
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub(crate) enum Event {
     Frame {
         direction: Direction,
         kind: &'static str,
-        about: RequestDetails,
+        details: RequestDetails,
     },
     Fault {
         fault: FaultKind,
@@ -140,12 +140,12 @@ fn entry_to_json(number: u64, session: u64, event: &Event) -> Value {
         Event::Frame {
             direction,
             kind,
-            about,
+            details,
         } => {
             put("what", json!("frame"));
             put("direction", json!(direction_name(*direction)));
             put("kind", json!(kind));
-            match about {
+            match details {
                 RequestDetails::Nothing => {}
                 RequestDetails::Name(name) => put("name", json!(name)),
                 RequestDetails::Command {
@@ -207,7 +207,7 @@ mod tests {
         Event::Frame {
             direction: Direction::Out,
             kind,
-            about: RequestDetails::Nothing,
+            details: RequestDetails::Nothing,
         }
     }
 

@@ -31,8 +31,8 @@ impl AdmissionWindow {
     /// Returns whether the timestamp is within the skew of a retained center.
     pub(crate) fn admits(&self, timestamp: i64) -> bool {
         let distance = i128::from(timestamp) - self.origin;
-        let below = distance.div_euclid(self.period);
-        [below, below + 1]
+        let floor_index = distance.div_euclid(self.period);
+        [floor_index, floor_index + 1]
             .into_iter()
             .map(|index| index.clamp(self.earliest, self.newest))
             .any(|index| (distance - index * self.period).abs() <= self.skew)

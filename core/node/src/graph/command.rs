@@ -434,8 +434,8 @@ fn start(
     rate: Option<f64>,
 ) -> Result<Completion, Failure> {
     if domain.is_running() {
-        let (name, doing) = (&domain.name, domain.status());
-        if doing == DomainStatus::Stopping {
+        let (name, status) = (&domain.name, domain.status());
+        if status == DomainStatus::Stopping {
             return Err(Failure::new(format!(
                 "the domain `{name}` is stopping: start it once it is stopped"
             )));

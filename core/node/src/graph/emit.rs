@@ -757,15 +757,15 @@ impl EmitterState {
             .values()
             .map(|collector| rows(&collector.origins))
             .sum();
-        let (mut kept, mut out) = (0, 0);
+        let (mut queued_rows, mut out) = (0, 0);
         for batch in self.retained.values() {
             let counter = match batch.state {
                 OutState::Out { .. } => &mut out,
-                _ => &mut kept,
+                _ => &mut queued_rows,
             };
             *counter += rows(&batch.origins);
         }
-        (collected, kept, out)
+        (collected, queued_rows, out)
     }
 }
 

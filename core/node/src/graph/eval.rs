@@ -134,9 +134,12 @@ impl Node {
                 Ok(invert_if(negated, result))
             }
             Operator::Between { negated } => {
-                let above = compare(BinaryOp::GreaterEqual, &first, &next()?);
-                let below = compare(BinaryOp::LessEqual, &first, &next()?);
-                Ok(invert_if(negated, combine_logical(false, above, below)))
+                let lower_check = compare(BinaryOp::GreaterEqual, &first, &next()?);
+                let upper_check = compare(BinaryOp::LessEqual, &first, &next()?);
+                Ok(invert_if(
+                    negated,
+                    combine_logical(false, lower_check, upper_check),
+                ))
             }
             Operator::Not => Ok(invert_if(true, first)),
             Operator::Negate => match first {

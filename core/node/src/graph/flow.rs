@@ -836,22 +836,22 @@ impl Flow {
             .flat_map(|relay| &relay.waiting)
             .map(|batch| rows(&batch.origins))
             .sum();
-        let mut entered = 0;
+        let mut input_rows = 0;
         let mut totals = [0, 0, 0];
         for emitter in self.emitters.values() {
             for inlet in &emitter.inlets {
                 let relay = &self.relays[&inlet.relay];
                 for number in inlet.position.0..relay.end() {
-                    entered += relay.batch(number).unwrap().rows() as u64;
+                    input_rows += relay.batch(number).unwrap().rows() as u64;
                 }
-                entered -= inlet.position.1 as u64;
+                input_rows -= inlet.position.1 as u64;
             }
-            let (collected, kept, out) = emitter.row_counts();
+            let (collected, queued_rows, out) = emitter.row_counts();
             totals[0] += collected;
-            totals[1] += kept;
+            totals[1] += queued_rows;
             totals[2] += out;
         }
-        let mut census = vec![buffered, waiting, entered];
+        let mut census = vec![buffered, waiting, input_rows];
         census.extend(totals);
         census
     }

@@ -232,8 +232,8 @@ fn bytes_value(value: &Value) -> Option<Vec<u8>> {
 
 fn scalars(name: &str, scalar: Scalar, slots: &[Slot<'_>]) -> Result<ArrayRef, String> {
     macro_rules! integers {
-        ($arrow:ty, $wanted:literal) => {
-            Arc::new(primitive::<$arrow>(name, slots, $wanted, integer)?) as ArrayRef
+        ($arrow:ty, $expected:literal) => {
+            Arc::new(primitive::<$arrow>(name, slots, $expected, integer)?) as ArrayRef
         };
     }
     Ok(match scalar {

@@ -228,7 +228,7 @@ fn build_error_rows(
     let output = program.run(&reads, &mut lost)?;
     let batch = arrays::batch(program.schema(), output, input.num_rows())
         .map_err(|error| error.to_string())?;
-    let kept = program::filter_rows(None, &reads, &[], &mut lost);
-    let batch = arrays::select(&batch, &kept).map_err(|error| error.to_string())?;
+    let kept_rows = program::filter_rows(None, &reads, &[], &mut lost);
+    let batch = arrays::select(&batch, &kept_rows).map_err(|error| error.to_string())?;
     Ok((batch, lost))
 }

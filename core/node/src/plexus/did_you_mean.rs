@@ -24,7 +24,7 @@ pub(crate) fn hint<'a>(
     if let Some(suggestion) = closest(name, known.clone()) {
         return format!(": did you mean `{suggestion}`?");
     }
-    let more = if known.clone().nth(MAX_NAMES).is_some() {
+    let suffix = if known.clone().nth(MAX_NAMES).is_some() {
         " and more"
     } else {
         ""
@@ -33,7 +33,7 @@ pub(crate) fn hint<'a>(
     if names.is_empty() {
         return String::new();
     }
-    format!(": {lead} {}{more}", names.join(", "))
+    format!(": {lead} {}{suffix}", names.join(", "))
 }
 
 #[cfg(test)]
@@ -55,14 +55,14 @@ mod tests {
 
     #[test]
     fn lists_names_without_close_match() {
-        let many = [
+        let many_names = [
             "a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9", "b1", "b2",
         ];
         assert_eq!(
             hint("colour", "the fields are", ["item", "cents"].into_iter()),
             ": the fields are item, cents"
         );
-        assert!(hint("colour", "the fields are", many.into_iter()).ends_with("b1 and more"));
+        assert!(hint("colour", "the fields are", many_names.into_iter()).ends_with("b1 and more"));
         assert_eq!(hint("colour", "the fields are", [].into_iter()), "");
     }
 }

@@ -14,11 +14,11 @@ impl Statement<'_> {
     /// Returns an abbreviated statement for messages.
     pub(crate) fn abbreviate(&self) -> String {
         const LENGTH: usize = 80;
-        let mut brief: String = self.text.chars().take(LENGTH).collect();
-        if brief.len() < self.text.len() {
-            brief.push('…');
+        let mut excerpt: String = self.text.chars().take(LENGTH).collect();
+        if excerpt.len() < self.text.len() {
+            excerpt.push('…');
         }
-        brief
+        excerpt
     }
 }
 

@@ -18,7 +18,7 @@ fn printed(text: &str) -> String {
 }
 
 /// Returns the start, end and text of the error's span.
-fn refused(text: &str) -> (usize, usize, String) {
+fn parse_error(text: &str) -> (usize, usize, String) {
     let error = parse(text).expect_err(text);
     let Span { start, end } = error.span;
     (start, end, text[start..end].to_string())
@@ -98,23 +98,26 @@ fn string_literal_forms() {
             format!("UPLOAD RESOURCE x VERSION {canonical}")
         );
     }
-    for broken in ["'a''b'", "'a\nb'", "\"a\nb\"", "$a$b$c$", "$a"] {
-        let upload = format!("UPLOAD RESOURCE x VERSION {broken}");
-        assert!(parse(&upload).is_err(), "{broken}");
+    for invalid_text in ["'a''b'", "'a\nb'", "\"a\nb\"", "$a$b$c$", "$a"] {
+        let upload = format!("UPLOAD RESOURCE x VERSION {invalid_text}");
+        assert!(parse(&upload).is_err(), "{invalid_text}");
     }
 }
 
 #[test]
 fn missing_token_has_empty_span() {
-    assert_eq!(refused("CREATE RELAY;"), (12, 12, String::new()));
-    assert_eq!(refused("CREATE RELAY"), (12, 12, String::new()));
+    assert_eq!(parse_error("CREATE RELAY;"), (12, 12, String::new()));
+    assert_eq!(parse_error("CREATE RELAY"), (12, 12, String::new()));
     assert_eq!(
-        refused("CREATE RELAY  // no more\n ;"),
+        parse_error("CREATE RELAY  // no more\n ;"),
         (12, 12, String::new())
     );
-    assert_eq!(refused("CREATE RELAY r SCHEMA s;"), (23, 23, String::new()));
-    assert_eq!(refused(""), (0, 0, String::new()));
-    assert_eq!(refused(" // nothing\n ;;"), (0, 0, String::new()));
+    assert_eq!(
+        parse_error("CREATE RELAY r SCHEMA s;"),
+        (23, 23, String::new())
+    );
+    assert_eq!(parse_error(""), (0, 0, String::new()));
+    assert_eq!(parse_error(" // nothing\n ;;"), (0, 0, String::new()));
 }
 
 #[test]
@@ -147,8 +150,8 @@ fn span_covers_offending_token() {
         ("STOP; BEGIN;", "BEGIN"),
         ("CREATE IF NOT EXISTS SUBSCRIPTION n TO r;", "SUBSCRIPTION"),
     ] {
-        let (start, _, found) = refused(text);
-        assert_eq!(found, offending, "{text}");
+        let (start, _, actual_message) = parse_error(text);
+        assert_eq!(actual_message, offending, "{text}");
         if !offending.is_empty() {
             assert_eq!(start, text.rfind(offending).unwrap(), "{text}");
         }
@@ -218,7 +221,7 @@ fn unsupported_features_are_documented() {
 fn heads_depend_on_protocol() {
     const MODE: &str = "MODE ACK SEQUENTIAL ACK TIMEOUT 20s RETRY POLICY BACKOFF 50ms MAX 2s";
     const ERRORS: &str = "FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG";
-    for (newer, older) in [
+    for (new_syntax, old_syntax) in [
         (
             "CREATE PARAMETRIZER b SCHEMA k TTL 10m".to_owned(),
             "CREATE BRANCH b SCHEMA k TTL 10m".to_owned(),
@@ -256,11 +259,17 @@ fn heads_depend_on_protocol() {
         ),
     ] {
         assert_eq!(
-            parse_as(&newer, ProtocolVersion::Nxel).unwrap(),
-            parse_as(&older, ProtocolVersion::Nxsm).unwrap()
+            parse_as(&new_syntax, ProtocolVersion::Nxel).unwrap(),
+            parse_as(&old_syntax, ProtocolVersion::Nxsm).unwrap()
         );
-        assert!(parse_as(&newer, ProtocolVersion::Nxsm).is_err(), "{newer}");
-        assert!(parse_as(&older, ProtocolVersion::Nxel).is_err(), "{older}");
+        assert!(
+            parse_as(&new_syntax, ProtocolVersion::Nxsm).is_err(),
+            "{new_syntax}"
+        );
+        assert!(
+            parse_as(&old_syntax, ProtocolVersion::Nxel).is_err(),
+            "{old_syntax}"
+        );
     }
 }
 
@@ -299,7 +308,7 @@ fn labels_are_checked() {
 
 #[test]
 fn deep_nesting_is_refused() {
-    let deep = |open: &str, close: &str| {
+    let nested_text = |open: &str, close: &str| {
         format!(
             "CREATE SUBSCRIPTION n TO r WHERE {}a{}",
             open.repeat(100_000),
@@ -307,14 +316,14 @@ fn deep_nesting_is_refused() {
         )
     };
     for text in [
-        deep("(", ")"),
-        deep("NOT ", ""),
-        deep("-", ""),
-        deep("leak_sensitive(", ")"),
-        deep("a + ", ""),
-        deep("", " AS I8"),
-        deep("a IN (", ")"),
-        deep("a AND (", ")"),
+        nested_text("(", ")"),
+        nested_text("NOT ", ""),
+        nested_text("-", ""),
+        nested_text("leak_sensitive(", ")"),
+        nested_text("a + ", ""),
+        nested_text("", " AS I8"),
+        nested_text("a IN (", ")"),
+        nested_text("a AND (", ")"),
         format!(
             "CREATE SCHEMA s (a {}U8{})",
             "VEC<".repeat(100_000),
@@ -363,12 +372,15 @@ fn operators_bind_as_printed() {
 #[test]
 fn script_statement_spans() {
     let text = "USE a; // one; two\n\nSTART AT '2030-01-01T00:00:00Z';;STOP";
-    let found: Vec<&str> = parse_script(text)
+    let span_texts: Vec<&str> = parse_script(text)
         .unwrap()
         .iter()
         .map(|located| &text[located.span.start..located.span.end])
         .collect();
-    assert_eq!(found, ["USE a", "START AT '2030-01-01T00:00:00Z'", "STOP"]);
+    assert_eq!(
+        span_texts,
+        ["USE a", "START AT '2030-01-01T00:00:00Z'", "STOP"]
+    );
 }
 
 #[test]
@@ -449,8 +461,8 @@ fn compound_durations() {
     ] {
         assert_eq!(reprint(text), printed);
     }
-    for wrong in ["1h30m", "1.5ns", "1e3s", "2w", "1H", "106752d"] {
-        assert_eq!(reprint(wrong), wrong);
+    for invalid_text in ["1h30m", "1.5ns", "1e3s", "2w", "1H", "106752d"] {
+        assert_eq!(reprint(invalid_text), invalid_text);
     }
     for (nanos, text) in [
         (0, "0s"),

@@ -91,10 +91,10 @@ pub(crate) fn parse_duration_part(value: &str, unit: &str) -> Option<u64> {
         "d" => DAY_NANOS,
         unit => DURATIONS.iter().find(|(name, _)| *name == unit)?.1,
     };
-    let (whole, fraction) = value.split_once('.').unwrap_or((value, ""));
+    let (integer_part, fraction) = value.split_once('.').unwrap_or((value, ""));
     let fraction = fraction.trim_end_matches('0');
     let tenths = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let digits = format!("{whole}{fraction}").parse::<u128>().ok()?;
+    let digits = format!("{integer_part}{fraction}").parse::<u128>().ok()?;
     let nanos = digits.checked_mul(u128::from(factor))?;
     (nanos % tenths == 0)
         .then(|| u64::try_from(nanos / tenths).ok())

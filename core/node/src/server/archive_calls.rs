@@ -65,7 +65,7 @@ struct Call {
     node: usize,
     user: String,
     messages: MessageReader,
-    answering: Responder,
+    responder: Responder,
     dialect: Dialect,
     fault: Option<CallFault>,
     /// Progress of the archive transfer.
@@ -79,7 +79,7 @@ pub(crate) async fn serve(
     kind: &'static str,
     (node, user, dialect): (usize, String, Dialect),
     body: RecvStream,
-    answering: Responder,
+    responder: Responder,
     connection: ConnectionControl,
 ) {
     cluster.counts.count_call(kind);
@@ -89,7 +89,7 @@ pub(crate) async fn serve(
         node,
         user,
         messages: MessageReader::new(body, dialect),
-        answering,
+        responder,
         dialect,
         frames: 0,
         bytes: 0,
@@ -107,7 +107,7 @@ pub(crate) async fn serve(
         Err(Abort::Finished(finish)) => finish,
         Err(Abort::Disconnected | Abort::Answered(_)) => return,
     };
-    connection.finish_call(&finish, &mut call.answering).await;
+    connection.finish_call(&finish, &mut call.responder).await;
 }
 
 impl Call {
@@ -156,7 +156,7 @@ impl Call {
         let _delayed = self.cluster.counts.track_delayed();
         tokio::select! {
             () = waiter.wait() => Ok(()),
-            _ = poll_fn(|context| self.answering.poll_reset(context)) => Err(Abort::Disconnected),
+            _ = poll_fn(|context| self.responder.poll_reset(context)) => Err(Abort::Disconnected),
         }
     }
 
@@ -250,7 +250,7 @@ impl Call {
                 message: error.to_string(),
             })
         })?;
-        self.answering
+        self.responder
             .send(Envelope::plain(Bytes::from(frame)))
             .await
             .map_err(|_| Abort::Disconnected)?;
@@ -504,13 +504,13 @@ impl Call {
             }
         };
         self.apply_execution_faults(When::Before).await?;
-        let failing = match self.injected_change() {
+        let failing_step = match self.injected_change() {
             Some(CallChange::FailedStep(step)) => Some(step),
             _ => None,
         };
         let restored = block_in_place(|| {
             self.cluster
-                .restore(self.node, &self.user, &start, &archive, failing)
+                .restore(self.node, &self.user, &start, &archive, failing_step)
         });
         self.apply_execution_faults(When::After).await?;
         Ok(restored)

@@ -176,13 +176,13 @@ fn record_frame(
     site: FaultSite,
     direction: Direction,
     kind: &'static str,
-    about: RequestDetails,
+    details: RequestDetails,
 ) {
     cluster.counts.frame(direction, kind);
     let event = Event::Frame {
         direction,
         kind,
-        about,
+        details,
     };
     cluster.trace.record(site.session, event);
 }
@@ -275,13 +275,13 @@ impl Reader {
                 Incoming::End(end) => break end,
             }
         };
-        let finishing = outbox.pending_finish();
-        if finishing.is_some() || !matches!(end, CallEnd::EndStream) {
+        let pending_finish = outbox.pending_finish();
+        if pending_finish.is_some() || !matches!(end, CallEnd::EndStream) {
             // Let an executing request finish, so that anything it opens is closed with the
             // session.
             requests.shutdown().await;
         }
-        if let Some(finish) = finishing {
+        if let Some(finish) = pending_finish {
             return SessionEnd::Server(finish.describe());
         }
         match end {
@@ -304,13 +304,13 @@ impl Reader {
     }
 
     /// Counts a frame that was received.
-    fn record_request(&self, kind: &'static str, about: RequestDetails) {
+    fn record_request(&self, kind: &'static str, details: RequestDetails) {
         record_frame(
             &self.cluster,
             self.session.fault_site(),
             Direction::In,
             kind,
-            about,
+            details,
         );
     }
 

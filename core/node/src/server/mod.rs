@@ -494,13 +494,13 @@ mod tests {
             Some(("default".to_owned(), "s:ecret".to_owned()))
         );
         assert_eq!(read("basic Og=="), Some((String::new(), String::new())));
-        for bad in [
+        for invalid_header in [
             "Bearer ZGVmYXVsdDpz",
             "Basic",
             "Basic !!!",
             "Basic ZGVmYXVsdA==",
         ] {
-            assert_eq!(read(bad), None, "{bad}");
+            assert_eq!(read(invalid_header), None, "{invalid_header}");
         }
     }
 }

@@ -69,12 +69,12 @@ pub(crate) const INJECTED: &str = "Injected";
 
 /// Matches a frame kind against a filter. `Reply` matches any reply and `None` any frame, except
 /// for timer-driven frames, whose number is unpredictable.
-pub(crate) fn matches(wanted: Option<&str>, actual: &str) -> bool {
+pub(crate) fn matches(pattern: Option<&str>, actual: &str) -> bool {
     let is_periodic = matches!(actual, "DomainClockTicked" | "RequestProgress");
-    match wanted {
+    match pattern {
         None => !is_periodic,
         Some("Reply") => REPLIES.contains(&actual) && !is_periodic,
-        Some(wanted) => wanted == actual,
+        Some(pattern) => pattern == actual,
     }
 }
 

@@ -99,7 +99,7 @@ pub(crate) fn refuse_offer(
             return Some(response);
         }
         Ok(None) => "the call offers no limits".to_owned(),
-        Err(why) => why,
+        Err(reason) => reason,
     };
     Some(Status::new(grpc::INVALID_ARGUMENT, malformed).response())
 }

@@ -32,9 +32,9 @@ fn installed(reply: &UploadReply) -> &ResourceInstalled {
     }
 }
 
-fn failed(reply: &UploadReply) -> &UploadFailed {
+fn upload_failure(reply: &UploadReply) -> &UploadFailed {
     match &reply.disposition {
-        UploadDisposition::UploadFailed(failed) => failed,
+        UploadDisposition::UploadFailed(failure) => failure,
         other => panic!("{other:?}: {}", reply.message),
     }
 }
@@ -43,12 +43,12 @@ fn failed(reply: &UploadReply) -> &UploadFailed {
 async fn upload_creates_next_version(protocol: ProtocolVersion) {
     let node = with_resource(protocol, &[]).await;
     let address = node.address(0);
-    let long = format!("{}/file", "n".repeat(150));
+    let long_path = format!("{}/file", "n".repeat(150));
     let archive = finish_tar(vec![
         entry("model/", b'5', b""),
         entry("model/weights", b'0', &[7; 3000]),
-        entry("././@LongLink", b'L', format!("{long}\0").as_bytes()),
-        entry(&long[..100], b'0', b"text"),
+        entry("././@LongLink", b'L', format!("{long_path}\0").as_bytes()),
+        entry(&long_path[..100], b'0', b"text"),
     ]);
     for version in 1..=2 {
         let start = upload_start(&format!("upload-{version}"), &archive);
@@ -72,17 +72,17 @@ async fn upload_creates_next_version(protocol: ProtocolVersion) {
     };
     assert_eq!((first.version, first.file_count), (1, 2));
     assert_eq!(first.total_bytes, 3004);
-    let ResourceVersionEntries::ResourceEntriesListed(listed) = &first.entries else {
+    let ResourceVersionEntries::ResourceEntriesListed(listing) = &first.entries else {
         panic!("{first:?}")
     };
-    let paths: Vec<&str> = listed
+    let paths: Vec<&str> = listing
         .entries
         .iter()
         .map(|entry| entry.path.as_str())
         .collect();
-    assert_eq!(paths, ["model", "model/weights", &long]);
-    let ResourceEntryContent::ResourceFile(weights) = &listed.entries[1].content else {
-        panic!("{listed:?}")
+    assert_eq!(paths, ["model", "model/weights", &long_path]);
+    let ResourceEntryContent::ResourceFile(weights) = &listing.entries[1].content else {
+        panic!("{listing:?}")
     };
     assert_eq!(weights.size, 3000);
     assert_eq!(weights.checksum, blake3::hash(&[7; 3000]).to_hex().as_str());
@@ -95,13 +95,16 @@ async fn upload_identity_is_bound_to_archive(protocol: ProtocolVersion) {
     let archive = tar(&[("a", b"1")]);
     let start = upload_start("upload", &archive);
     upload(&address, &start, &archive).await.unwrap();
-    let again = upload(&address, &start, &archive).await.unwrap();
-    let again = installed(&again);
-    assert_eq!((again.version, again.origin), (1, OutcomeOrigin::Recovered));
+    let retry_reply = upload(&address, &start, &archive).await.unwrap();
+    let retry_reply = installed(&retry_reply);
+    assert_eq!(
+        (retry_reply.version, retry_reply.origin),
+        (1, OutcomeOrigin::Recovered)
+    );
     let other = upload(&address, &start, &tar(&[("a", b"2")]))
         .await
         .unwrap();
-    let other = failed(&other);
+    let other = upload_failure(&other);
     let expected = match protocol == ProtocolVersion::Nxel {
         true => UploadFailure::IdentityConflict,
         false => UploadFailure::InstallationFailed,
@@ -116,12 +119,12 @@ async fn invalid_upload_installs_nothing(protocol: ProtocolVersion) {
     let address = node.address(0);
     let archive = tar(&[("a", b"1")]);
     let start = upload_start("upload", &archive);
-    let sized = |total_bytes| UploadStart {
+    let start_with_size = |total_bytes| UploadStart {
         total_bytes,
         ..start.clone()
     };
     let link = finish_tar(vec![entry("a", b'2', b"")]);
-    let outside = tar(&[("../a", b"1")]);
+    let escaping_archive = tar(&[("../a", b"1")]);
     let text = vec![b'x'; archive.len()];
     let undeclared = UploadStart {
         resource: "y".to_owned(),
@@ -129,26 +132,34 @@ async fn invalid_upload_installs_nothing(protocol: ProtocolVersion) {
     };
     for (start, archive, failure) in [
         (undeclared, &archive, UploadFailure::ResourceNotDeclared),
-        (sized(2049), &archive, UploadFailure::SizeMismatch),
-        (sized(2047), &archive, UploadFailure::SizeMismatch),
-        (sized(1 << 40), &archive, UploadFailure::QuotaExceeded),
-        (sized(2048), &text, UploadFailure::InvalidStream),
+        (start_with_size(2049), &archive, UploadFailure::SizeMismatch),
+        (start_with_size(2047), &archive, UploadFailure::SizeMismatch),
+        (
+            start_with_size(1 << 40),
+            &archive,
+            UploadFailure::QuotaExceeded,
+        ),
+        (start_with_size(2048), &text, UploadFailure::InvalidStream),
         (
             upload_start("upload", &link),
             &link,
             UploadFailure::InvalidStream,
         ),
-        (sized(2048), &outside, UploadFailure::InvalidStream),
+        (
+            start_with_size(2048),
+            &escaping_archive,
+            UploadFailure::InvalidStream,
+        ),
     ] {
         let reply = upload(&address, &start, archive).await.unwrap();
         assert_eq!(reply.request_id, Some(7));
-        assert_eq!(failed(&reply).failure, failure, "{}", reply.message);
+        assert_eq!(upload_failure(&reply).failure, failure, "{}", reply.message);
     }
     let mut unstarted = begin(&address, "UploadResource").await;
     unstarted.send_upload_chunks(b"x").await;
     let reply = unstarted.upload_reply().await.unwrap();
     assert_eq!(reply.request_id, None);
-    assert_eq!(failed(&reply).failure, UploadFailure::InvalidStream);
+    assert_eq!(upload_failure(&reply).failure, UploadFailure::InvalidStream);
     let description = node.describe("d", "RESOURCE x").await;
     assert_eq!(description[1], "latest version: none");
 }
@@ -172,8 +183,8 @@ async fn every_call_needs_credentials(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &["--password", "secret"]).await;
     for method in ["UploadResource", "DownloadBackup", "RestoreBackup"] {
         let path = format!("/nervix.session.Session/{method}");
-        let mut refused = call(&node.address(0), &path, None).await.unwrap();
-        assert_eq!(refused.end().await, CallEnd::Status(16), "{method}");
+        let mut refused_call = call(&node.address(0), &path, None).await.unwrap();
+        assert_eq!(refused_call.end().await, CallEnd::Status(16), "{method}");
     }
 }
 
@@ -191,13 +202,15 @@ async fn injected_upload_faults(protocol: ProtocolVersion) {
 
     arm(json!({"with": "InstallationFailed", "version": 9})).await;
     let reply = upload(&address, &next(), &archive).await.unwrap();
-    assert_eq!(failed(&reply).assigned_version, Some(9));
+    assert_eq!(upload_failure(&reply).assigned_version, Some(9));
 
     arm(json!({"with": "QuotaExceeded", "frames": 1})).await;
-    let mut early = begin(&address, "UploadResource").await;
-    early.send_upload(UploadPart::UploadStart(next())).await;
-    let reply = early.upload_reply().await.unwrap();
-    assert_eq!(failed(&reply).failure, UploadFailure::QuotaExceeded);
+    let mut early_call = begin(&address, "UploadResource").await;
+    early_call
+        .send_upload(UploadPart::UploadStart(next()))
+        .await;
+    let reply = early_call.upload_reply().await.unwrap();
+    assert_eq!(upload_failure(&reply).failure, UploadFailure::QuotaExceeded);
 
     arm(json!({"change": "OtherRequest"})).await;
     let reply = upload(&address, &next(), &archive).await.unwrap();
@@ -219,8 +232,8 @@ async fn injected_upload_faults(protocol: ProtocolVersion) {
         let start = next();
         let cut = upload(&address, &start, &archive).await;
         assert_eq!(cut.unwrap_err(), CallEnd::Reset(8), "{fault}");
-        let again = upload(&address, &start, &archive).await.unwrap();
-        assert_eq!(installed(&again).origin, origin, "{fault}");
+        let retry_reply = upload(&address, &start, &archive).await.unwrap();
+        assert_eq!(installed(&retry_reply).origin, origin, "{fault}");
     }
 
     arm(json!({"hold": true})).await;
@@ -246,8 +259,8 @@ async fn with_content(protocol: ProtocolVersion, arguments: &[&str]) -> Node {
 }
 
 fn completed(outcome: CommandOutcome) -> CommandOutcome {
-    let done = matches!(outcome.disposition, CommandDisposition::CommandCompleted(_));
-    assert!(done, "{outcome:?}");
+    let is_completed = matches!(outcome.disposition, CommandDisposition::CommandCompleted(_));
+    assert!(is_completed, "{outcome:?}");
     outcome
 }
 
@@ -296,8 +309,8 @@ async fn backup_downloads_once_and_matches_summary(protocol: ProtocolVersion) {
     assert_eq!(running.cut.engaged_at, Some(summary.captured_at));
     assert_eq!((running.revision, running.sections), (3, 2));
 
-    let (parts, over) = download(&node.address(0), &reference).await;
-    assert_eq!(over, CallEnd::Status(0));
+    let (parts, call_end) = download(&node.address(0), &reference).await;
+    assert_eq!(call_end, CallEnd::Status(0));
     let archive = joined(&parts);
     assert_eq!(archive.len() as u64, summary.total_bytes);
     assert_eq!(blake3::hash(&archive).as_bytes(), &summary.digest.bytes);
@@ -311,8 +324,8 @@ async fn backup_downloads_once_and_matches_summary(protocol: ProtocolVersion) {
         Some(&BackupDownloadPart::BackupArchiveComplete)
     );
 
-    let (again, _) = download(&node.address(0), &reference).await;
-    assert_eq!(failure(&again), BackupDownloadFailure::NotRetained);
+    let (second_parts, _) = download(&node.address(0), &reference).await;
+    assert_eq!(failure(&second_parts), BackupDownloadFailure::NotRetained);
 }
 
 // rule: A-1
@@ -362,13 +375,13 @@ async fn backup_retry_may_change_file_but_not_scope(protocol: ProtocolVersion) {
     let mut session = Session::open_ready(&node.address(0)).await;
     let first = command(Some("d"), "BACKUP DOMAIN d TO 'a';");
     let original = completed(session.command(first.clone()).await);
-    let elsewhere = CommandRequest {
+    let other_request = CommandRequest {
         query: "backup domain d to \"b\"".to_owned(),
         ..first.clone()
     };
-    let again = session.command(elsewhere).await;
+    let retry_outcome = session.command(other_request).await;
     assert_eq!(
-        (again.origin, again.backup),
+        (retry_outcome.origin, retry_outcome.backup),
         (OutcomeOrigin::Recovered, original.backup)
     );
     let other = CommandRequest {
@@ -386,8 +399,8 @@ async fn backup_retry_may_change_file_but_not_scope(protocol: ProtocolVersion) {
 async fn archive_is_retained_for_owner_until_expiry(protocol: ProtocolVersion) {
     let node = with_content(protocol, &["--nodes", "3", "--frozen-time"]).await;
     let (reference, _) = back_up(&node, "BACKUP CLUSTER TO 'all';").await;
-    let (followed, _) = download(&node.address(1), &reference).await;
-    assert!(match followed.as_slice() {
+    let (redirected_parts, _) = download(&node.address(1), &reference).await;
+    assert!(match redirected_parts.as_slice() {
         [BackupDownloadPart::BackupArchiveHolder(_)] => protocol == ProtocolVersion::Nxel,
         [BackupDownloadPart::LeaderRedirect(_)] => protocol == ProtocolVersion::Nxsm,
         _ => false,
@@ -396,13 +409,13 @@ async fn archive_is_retained_for_owner_until_expiry(protocol: ProtocolVersion) {
     // ann:
     let other = download_as(&address, &reference, Some("Basic YW5uOg==")).await;
     assert_eq!(failure(&other.0), BackupDownloadFailure::NotOwner);
-    let (never, _) = download(&address, &crate::support::reference()).await;
-    assert_eq!(failure(&never), BackupDownloadFailure::NotRetained);
+    let (unknown_parts, _) = download(&address, &crate::support::reference()).await;
+    assert_eq!(failure(&unknown_parts), BackupDownloadFailure::NotRetained);
     let (malformed, _) = download(&address, "no reference").await;
     assert_eq!(failure(&malformed), BackupDownloadFailure::InvalidRequest);
     node.post("clock", json!({"advance": "16m"})).await;
-    let (late, _) = download(&address, &reference).await;
-    assert_eq!(failure(&late), BackupDownloadFailure::Expired);
+    let (expired_parts, _) = download(&address, &reference).await;
+    assert_eq!(failure(&expired_parts), BackupDownloadFailure::Expired);
 }
 
 // rule
@@ -416,8 +429,8 @@ async fn injected_download_faults(protocol: ProtocolVersion) {
     };
 
     arm(json!({"with": "ReadFailed"})).await;
-    let (refused, _) = download(&address, &reference).await;
-    assert_eq!(failure(&refused), BackupDownloadFailure::ReadFailed);
+    let (refusal_parts, _) = download(&address, &reference).await;
+    assert_eq!(failure(&refusal_parts), BackupDownloadFailure::ReadFailed);
 
     arm(json!({"with": "ReadFailed", "frames": 3})).await;
     let (interrupted, _) = download(&address, &reference).await;
@@ -428,8 +441,8 @@ async fn injected_download_faults(protocol: ProtocolVersion) {
     );
 
     arm(json!({"how": "status", "code": 0, "frames": 3})).await;
-    let (truncated, over) = download(&address, &reference).await;
-    assert_eq!((truncated.len(), over), (3, CallEnd::Status(0)));
+    let (truncated, call_end) = download(&address, &reference).await;
+    assert_eq!((truncated.len(), call_end), (3, CallEnd::Status(0)));
 
     // A download that is cut before its last frame leaves the archive.
     for change in ["TamperedChunk", "Short", "Long"] {
@@ -527,9 +540,9 @@ async fn restore_is_recovered_at_start(protocol: ProtocolVersion) {
     let mut call = begin(&address, "RestoreBackup").await;
     call.send_restore(RestorePart::RestoreStart(start.clone()))
         .await;
-    let again = restored(call.restore_reply().await.unwrap());
+    let retry_reply = restored(call.restore_reply().await.unwrap());
     assert_eq!(
-        (again.origin, again.restore),
+        (retry_reply.origin, retry_reply.restore),
         (OutcomeOrigin::Recovered, Some(report))
     );
 
@@ -552,11 +565,11 @@ async fn invalid_restore_changes_nothing(protocol: ProtocolVersion) {
     let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
     let statement = "RESTORE DOMAIN d AS e FROM $$it's$$;";
     let start = |statement| restore_start(statement, &archive);
-    let sized = RestoreStart {
+    let wrong_size_start = RestoreStart {
         total_bytes: 10,
         ..start(statement)
     };
-    let digested = RestoreStart {
+    let wrong_digest_start = RestoreStart {
         digest: Fingerprint { bytes: [1; 32] },
         ..start(statement)
     };
@@ -574,24 +587,29 @@ async fn invalid_restore_changes_nothing(protocol: ProtocolVersion) {
             RestoreUploadFailure::InvalidStatement,
         ),
         (start("STOP;"), RestoreUploadFailure::InvalidStatement),
-        (sized, RestoreUploadFailure::SizeMismatch),
-        (digested, RestoreUploadFailure::DigestMismatch),
+        (wrong_size_start, RestoreUploadFailure::SizeMismatch),
+        (wrong_digest_start, RestoreUploadFailure::DigestMismatch),
     ] {
         let reply = restore(&address, &start, &archive).await.unwrap();
-        let RestoreDisposition::RestoreUploadFailed(failed) = reply.disposition else {
+        let RestoreDisposition::RestoreUploadFailed(failure_details) = reply.disposition else {
             panic!("{reply:?}")
         };
         assert_eq!(
-            failed.failure, failure,
+            failure_details.failure, failure,
             "{}: {}",
-            start.statement, failed.message
+            start.statement, failure_details.message
         );
     }
     let foreign = tar(&[("a", b"1")]);
     let start = restore_start(statement, &foreign);
-    let refused = restored(restore(&address, &start, &foreign).await.unwrap());
-    assert_eq!(refused.disposition, CommandDisposition::RequestFailed);
-    assert!(refused.message.contains("not a nervix-loopback backup"));
+    let refused_outcome = restored(restore(&address, &start, &foreign).await.unwrap());
+    assert_eq!(
+        refused_outcome.disposition,
+        CommandDisposition::RequestFailed
+    );
+    assert!(refused_outcome
+        .message
+        .contains("not a nervix-loopback backup"));
     let (status, _) = node
         .try_post(
             "execute",
@@ -625,9 +643,12 @@ async fn failed_restore_keeps_only_applied_steps(protocol: ProtocolVersion) {
     node.post("call", json!({"kind": "RestoreBackup", "failed_step": 2}))
         .await;
     let start = restore_start("RESTORE DOMAIN d AS e FROM 'd' RESUME;", &archive);
-    let broken = restored(restore(&address, &start, &archive).await.unwrap());
-    assert_eq!(broken.disposition, CommandDisposition::RequestFailed);
-    let report = broken.restore.unwrap();
+    let failed_restore = restored(restore(&address, &start, &archive).await.unwrap());
+    assert_eq!(
+        failed_restore.disposition,
+        CommandDisposition::RequestFailed
+    );
+    let report = failed_restore.restore.unwrap();
     let outcomes = steps(&report).into_iter().map(|(_, outcome)| outcome);
     assert_eq!(
         outcomes.collect::<Vec<_>>(),
@@ -662,8 +683,8 @@ async fn restore_handles_existing_users(protocol: ProtocolVersion) {
         let start = restore_start(&format!("RESTORE CLUSTER FROM 'all'{clause};"), &archive);
         let reply = restore_as(&node.address(0), &start, &archive, default).await;
         let outcome = restored(reply.unwrap());
-        let done = matches!(outcome.disposition, CommandDisposition::CommandCompleted(_));
-        assert_eq!(done, expected.is_some(), "{clause}");
+        let is_completed = matches!(outcome.disposition, CommandDisposition::CommandCompleted(_));
+        assert_eq!(is_completed, expected.is_some(), "{clause}");
         if let Some(expected) = expected {
             let users = outcome.restore.unwrap().users.unwrap();
             assert_eq!((users.created, users.skipped, users.replaced), expected);
@@ -689,10 +710,10 @@ async fn injected_restore_faults(protocol: ProtocolVersion) {
 
     arm(json!({"with": "StagingFailed"})).await;
     let reply = restore(&address, &start, &archive).await.unwrap();
-    let RestoreDisposition::RestoreUploadFailed(failed) = reply.disposition else {
+    let RestoreDisposition::RestoreUploadFailed(failure) = reply.disposition else {
         panic!("{reply:?}")
     };
-    assert_eq!(failed.failure, RestoreUploadFailure::StagingFailed);
+    assert_eq!(failure.failure, RestoreUploadFailure::StagingFailed);
 
     arm(json!({"with": "OutcomeUnknown", "cause": "StillApplying", "execute": true})).await;
     let unknown = restored(restore(&address, &start, &archive).await.unwrap());
@@ -702,9 +723,9 @@ async fn injected_restore_faults(protocol: ProtocolVersion) {
     ));
 
     arm(json!({"change": "OtherIdentity"})).await;
-    let again = restored(restore(&address, &start, &archive).await.unwrap());
-    assert_ne!(again.execution_reference, start.execution_reference);
-    assert_eq!(completed(again).origin, OutcomeOrigin::Recovered);
+    let retry_reply = restored(restore(&address, &start, &archive).await.unwrap());
+    assert_ne!(retry_reply.execution_reference, start.execution_reference);
+    assert_eq!(completed(retry_reply).origin, OutcomeOrigin::Recovered);
 }
 
 test_each_protocol! {

@@ -96,8 +96,8 @@ async fn state(session: &mut Session) -> DomainClockObservation {
     }
 }
 
-async fn step(node: &Node, by: &str) {
-    node.post("clock", json!({"advance": by})).await;
+async fn step(node: &Node, duration: &str) {
+    node.post("clock", json!({"advance": duration})).await;
 }
 
 async fn scenario(protocol: ProtocolVersion) -> Node {
@@ -118,9 +118,9 @@ async fn attaches_at_most_once(protocol: ProtocolVersion) {
         DomainClockDetachDisposition::DomainClockNotAttached(_)
     ));
     follow(&mut session, "conformance").await;
-    let again = attached(session.ask(attach("conformance")).await);
+    let second_attach = attached(session.ask(attach("conformance")).await);
     assert!(matches!(
-        again,
+        second_attach,
         DomainClockAttachDisposition::DomainClockAlreadyAttached(_)
     ));
     let mut other = Session::open_ready(&node.address(0)).await;

@@ -28,7 +28,7 @@ fn emitter(batches: u32, bytes: u64) -> ClientRequest {
 
 fn refusal(disposition: &SubmissionDisposition) -> Option<SubmissionRefusal> {
     match disposition {
-        SubmissionDisposition::SubmissionNotAdmitted(refused) => Some(refused.refusal),
+        SubmissionDisposition::SubmissionNotAdmitted(rejection) => Some(rejection.refusal),
         _ => None,
     }
 }
@@ -43,14 +43,14 @@ fn interrupted(disposition: &SubmissionDisposition) -> bool {
 
 async fn refused_producer(session: &mut Session, request: ClientRequest) -> ProducerRefusal {
     match producer_disposition(session.ask(request).await) {
-        OpenIngestorDisposition::ProducerRefused(refused) => refused.refusal,
+        OpenIngestorDisposition::ProducerRefused(rejection) => rejection.refusal,
         OpenIngestorDisposition::ProducerOpened(opened) => panic!("{opened:?}"),
     }
 }
 
 async fn refused_consumer(session: &mut Session, request: ClientRequest) -> EmitterOpenRefusal {
     match consumer_disposition(session.ask(request).await) {
-        OpenEmitterDisposition::EmitterRefused(refused) => refused.refusal,
+        OpenEmitterDisposition::EmitterRefused(rejection) => rejection.refusal,
         OpenEmitterDisposition::EmitterOpened(opened) => panic!("{opened:?}"),
     }
 }
@@ -58,8 +58,8 @@ async fn refused_consumer(session: &mut Session, request: ClientRequest) -> Emit
 async fn admission(session: &mut Session) -> (u64, ProducerAdmission) {
     session
         .event_where(|event| match event {
-            ServerBody::ProducerAdmissionChanged(changed) => {
-                Some((changed.producer, changed.admission))
+            ServerBody::ProducerAdmissionChanged(change) => {
+                Some((change.producer, change.admission))
             }
             _ => None,
         })
@@ -83,7 +83,7 @@ async fn close(session: &mut Session, producer: u64) -> CloseIngestorDisposition
 }
 
 /// Waits until the node has processed all earlier requests, including batches and closes.
-async fn taken(session: &mut Session) {
+async fn wait_until_processed(session: &mut Session) {
     assert_eq!(
         close(session, u64::MAX).await,
         CloseIngestorDisposition::ProducerNotOpen
@@ -116,22 +116,22 @@ async fn open_refusal_reasons(protocol: ProtocolVersion) {
     let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let s = &mut session;
-    let named = |domain, ingestor| open_ingestor(domain, ingestor, numbers(), 1, MIB);
+    let ingestor_request = |domain, ingestor| open_ingestor(domain, ingestor, numbers(), 1, MIB);
     assert_eq!(
-        refused_producer(s, named("nowhere", "i")).await,
+        refused_producer(s, ingestor_request("nowhere", "i")).await,
         ProducerRefusal::DomainNotFound
     );
     assert_eq!(
-        refused_producer(s, named("d", "nothing")).await,
+        refused_producer(s, ingestor_request("d", "nothing")).await,
         ProducerRefusal::IngestorNotFound
     );
-    let named = |domain, emitter| open_emitter(domain, emitter, numbers(), 1, MIB);
+    let emitter_request = |domain, emitter| open_emitter(domain, emitter, numbers(), 1, MIB);
     assert_eq!(
-        refused_consumer(s, named("nowhere", "e")).await,
+        refused_consumer(s, emitter_request("nowhere", "e")).await,
         EmitterOpenRefusal::DomainNotFound
     );
     assert_eq!(
-        refused_consumer(s, named("d", "nothing")).await,
+        refused_consumer(s, emitter_request("d", "nothing")).await,
         EmitterOpenRefusal::EmitterNotFound
     );
     for (batches, bytes) in [(1_025, MIB), (1, 32 * MIB + 1)] {
@@ -188,20 +188,20 @@ async fn rejects_duplicate_identity(protocol: ProtocolVersion) {
 // rule: P-1, P-4, EC-1
 async fn sessions_and_nodes_share_their_limits(protocol: ProtocolVersion) {
     let node = node(protocol).await;
-    let mut many = Session::open_ready(&node.address(0)).await;
+    let mut busy_session = Session::open_ready(&node.address(0)).await;
     for _ in 0..32 {
-        many.producer(ingestor(1, 1)).await;
-        many.consumer(emitter(1, 64 * KIB)).await;
+        busy_session.producer(ingestor(1, 1)).await;
+        busy_session.consumer(emitter(1, 64 * KIB)).await;
     }
     assert_eq!(
-        refused_producer(&mut many, ingestor(1, 1)).await,
+        refused_producer(&mut busy_session, ingestor(1, 1)).await,
         ProducerRefusal::TooManyProducers
     );
     assert_eq!(
-        refused_consumer(&mut many, emitter(1, 64 * KIB)).await,
+        refused_consumer(&mut busy_session, emitter(1, 64 * KIB)).await,
         EmitterOpenRefusal::TooManyConsumers
     );
-    drop(many);
+    drop(busy_session);
     node.wait(json!({"producers": 0, "consumers": 0})).await;
     let mut sessions = Vec::new();
     for _ in 0..4 {
@@ -243,12 +243,12 @@ async fn batch_beyond_the_credit_ends_its_producer(protocol: ProtocolVersion) {
     let node = parallel_node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
-    let within = session.submit(producer, &rows([1])).await;
-    let beyond = session.submit(producer, &rows([2])).await;
+    let within_credit = session.submit(producer, &rows([1])).await;
+    let over_credit = session.submit(producer, &rows([2])).await;
     let after = session.submit(producer, &rows([3])).await;
-    let outcome = session.outcome(beyond).await;
+    let outcome = session.outcome(over_credit).await;
     assert_eq!(refusal(&outcome), Some(SubmissionRefusal::CreditExceeded));
-    assert!(interrupted(&session.outcome(within).await));
+    assert!(interrupted(&session.outcome(within_credit).await));
     assert!(session.events.is_empty());
     assert_eq!(
         producer_end(&mut session).await,
@@ -267,23 +267,25 @@ async fn invalid_batch_is_refused_and_frees_credit(protocol: ProtocolVersion) {
     let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, opened) = session.producer(ingestor(1, MIB)).await;
-    let good = rows([1]);
-    let end = good.len() - 8;
-    let mut trailing = good.to_vec();
+    let valid_stream = rows([1]);
+    let end = valid_stream.len() - 8;
+    let mut trailing = valid_stream.to_vec();
     trailing.push(0);
-    let mut empty = good.slice(..4 + 4 + length_at(&good, 4)).to_vec();
-    empty.extend_from_slice(&good[end..]);
-    let mut twice = good.slice(..end).to_vec();
-    twice.extend_from_slice(&good[4 + 4 + length_at(&good, 4)..]);
+    let mut empty = valid_stream
+        .slice(..4 + 4 + length_at(&valid_stream, 4))
+        .to_vec();
+    empty.extend_from_slice(&valid_stream[end..]);
+    let mut two_batches = valid_stream.slice(..end).to_vec();
+    two_batches.extend_from_slice(&valid_stream[4 + 4 + length_at(&valid_stream, 4)..]);
     for (batch, expected) in [
         (vec![1, 2, 3], SubmissionRefusal::MalformedBatch),
         (trailing, SubmissionRefusal::MalformedBatch),
         (
-            good.slice(..good.len() - 1).to_vec(),
+            valid_stream.slice(..valid_stream.len() - 1).to_vec(),
             SubmissionRefusal::MalformedBatch,
         ),
         (empty, SubmissionRefusal::NotOneBatch),
-        (twice, SubmissionRefusal::NotOneBatch),
+        (two_batches, SubmissionRefusal::NotOneBatch),
         (rows(0..65_537).to_vec(), SubmissionRefusal::TooManyRows),
         (
             vec![0; usize::try_from(opened.max_batch_bytes).unwrap() + 1],
@@ -386,19 +388,19 @@ async fn close_waits_for_every_outcome(protocol: ProtocolVersion) {
     let (producer, _) = session.producer(ingestor(4, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let first = session.submit(producer, &rows([1])).await;
-    let closing = session.send(close_ingestor(producer)).await;
-    let late = session.submit(producer, &rows([2])).await;
-    let outcome = session.outcome(late).await;
+    let close_id = session.send(close_ingestor(producer)).await;
+    let late_submission = session.submit(producer, &rows([2])).await;
+    let outcome = session.outcome(late_submission).await;
     assert_eq!(refusal(&outcome), Some(SubmissionRefusal::Draining));
     assert_eq!(
         close(&mut session, producer).await,
         CloseIngestorDisposition::ProducerNotOpen
     );
     let delivery = session.next(consumer).await;
-    assert!(!session.answered_meanwhile(closing));
+    assert!(!session.answered_meanwhile(close_id));
     session.ack(consumer, &delivery).await;
     let replies = [session.reply().await, session.reply().await];
-    assert_eq!(replies.map(|reply| reply.request_id), [first, closing]);
+    assert_eq!(replies.map(|reply| reply.request_id), [first, close_id]);
     node.wait(json!({"producers": 0})).await;
 }
 
@@ -428,8 +430,8 @@ async fn settlement_checks_consumer_and_reference(protocol: ProtocolVersion) {
     session.submit(producer, &rows([1])).await;
     let delivery = session.next(consumer).await;
     let reference = delivery.reference;
-    let long = "x".repeat(1_025);
-    for reason in ["", long.as_str()] {
+    let long_text = "x".repeat(1_025);
+    for reason in ["", long_text.as_str()] {
         assert_eq!(
             session
                 .settle(consumer, reference, EmitterBatchDecision::Reject, reason)
@@ -478,9 +480,9 @@ async fn settlement_checks_consumer_and_reference(protocol: ProtocolVersion) {
         EmitterSettlement::ConsumerEnded
     );
     assert_eq!(received(session.ask(read(consumer)).await), None);
-    let again = session.next(other).await;
-    assert_eq!(again.identity, delivery.identity);
-    session.ack(other, &again).await;
+    let redelivery = session.next(other).await;
+    assert_eq!(redelivery.identity, delivery.identity);
+    session.ack(other, &redelivery).await;
     assert_eq!(
         session.outcome(submission).await,
         SubmissionDisposition::SubmissionCompleted
@@ -503,9 +505,9 @@ async fn unsettled_delivery_times_out(protocol: ProtocolVersion) {
     node.post("clock", json!({"advance": "59s"})).await;
     assert_eq!(node.counts().await["parked_reads"], 1);
     node.post("clock", json!({"advance": "3s"})).await;
-    let again = received(session.reply_to(parked).await).unwrap();
-    assert_eq!(again.identity, delivery.identity);
-    assert_ne!(again.reference, delivery.reference);
+    let redelivery = received(session.reply_to(parked).await).unwrap();
+    assert_eq!(redelivery.identity, delivery.identity);
+    assert_ne!(redelivery.reference, delivery.reference);
     assert_eq!(
         session.ack(consumer, &delivery).await,
         EmitterSettlement::StaleReference
@@ -587,14 +589,14 @@ async fn producers_are_ended_for_each_reason(protocol: ProtocolVersion) {
     ] {
         let (producer, _) = session.producer(ingestor(1, MIB)).await;
         let submission = session.submit(producer, &rows([1])).await;
-        taken(&mut session).await;
-        let ended = node
+        wait_until_processed(&mut session).await;
+        let response = node
             .post(
                 "end_producer",
                 json!({"producer": producer, "reason": name}),
             )
             .await;
-        assert_eq!(ended["producers"], 1);
+        assert_eq!(response["producers"], 1);
         assert_eq!(producer_end(&mut session).await, (producer, reason));
         assert!(session.answered_meanwhile(submission));
     }
@@ -610,10 +612,10 @@ async fn redelivers_after_consumer_ends(protocol: ProtocolVersion) {
     let delivery = session.next(consumer).await;
     let parked = session.send(read(consumer)).await;
     node.wait(json!({"parked_reads": 1})).await;
-    let ended = node
+    let response = node
         .post("end_consumer", json!({"consumer": consumer}))
         .await;
-    assert_eq!(ended["consumers"], 1);
+    assert_eq!(response["consumers"], 1);
     assert_eq!(received(session.reply_to(parked).await), None);
     assert_eq!(
         session.ack(consumer, &delivery).await,
@@ -631,7 +633,7 @@ async fn delayed_outcome_delays_producer_end(protocol: ProtocolVersion) {
     node.post("delay", json!({"kind": "SubmitBatchRequest"}))
         .await;
     let submission = session.submit(producer, &rows([1])).await;
-    taken(&mut session).await;
+    wait_until_processed(&mut session).await;
     node.post("end_producer", json!({"producer": producer}))
         .await;
     node.wait(json!({"held": 1, "producers": {"exactly": 1}}))
@@ -670,7 +672,7 @@ async fn dropped_replies_still_take_effect(protocol: ProtocolVersion) {
     );
     node.post("drop_reply", json!({"kind": "SubmitBatchRequest"}))
         .await;
-    let lost = session.submit(producer, &rows([2])).await;
+    let lost_submission = session.submit(producer, &rows([2])).await;
     let delivery = session.next(consumer).await;
     session.ack(consumer, &delivery).await;
     // A dropped outcome does not block the node.
@@ -678,7 +680,7 @@ async fn dropped_replies_still_take_effect(protocol: ProtocolVersion) {
         close(&mut session, producer).await,
         CloseIngestorDisposition::ProducerClosed
     );
-    assert!(!session.answered_meanwhile(lost));
+    assert!(!session.answered_meanwhile(lost_submission));
 }
 
 const SUBMISSIONS: &[&str] = &[
@@ -708,19 +710,19 @@ async fn injected_endpoint_replies(protocol: ProtocolVersion) {
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
-    for with in SUBMISSIONS {
+    for variant in SUBMISSIONS {
         node.post(
             "answer",
-            json!({"kind": "SubmitBatchRequest", "with": with}),
+            json!({"kind": "SubmitBatchRequest", "with": variant}),
         )
         .await;
         let submission = session.submit(producer, &rows([1])).await;
         session.outcome(submission).await;
     }
     let batches = node.get("batches").await;
-    let known = &batches["batches"][0];
-    assert_eq!(known["outcomes"], json!(SUBMISSIONS));
-    for with in [
+    let batch_record = &batches["batches"][0];
+    assert_eq!(batch_record["outcomes"], json!(SUBMISSIONS));
+    for variant in [
         "DomainNotFound",
         "DomainStopped",
         "NotClientIngestor",
@@ -732,32 +734,32 @@ async fn injected_endpoint_replies(protocol: ProtocolVersion) {
         "InvalidLimits",
         "InTransaction",
     ] {
-        let body = json!({"kind": "OpenIngestorRequest", "with": with});
+        let body = json!({"kind": "OpenIngestorRequest", "with": variant});
         node.post("answer", body).await;
-        let refused = refused_producer(&mut session, ingestor(1, MIB)).await;
-        assert_eq!(format!("{refused:?}"), with);
+        let open_refusal = refused_producer(&mut session, ingestor(1, MIB)).await;
+        assert_eq!(format!("{open_refusal:?}"), variant);
     }
-    for with in [
+    for variant in [
         "NotClientEmitter",
         "EndpointUnavailable",
         "TooManyConsumers",
     ] {
         let body =
-            json!({"kind": "OpenEmitterRequest", "with": with, "domain": "d", "emitter": "e"});
+            json!({"kind": "OpenEmitterRequest", "with": variant, "domain": "d", "emitter": "e"});
         node.post("answer", body).await;
-        let refused = refused_consumer(&mut session, emitter(1, MIB)).await;
-        assert_eq!(format!("{refused:?}"), with);
+        let open_refusal = refused_consumer(&mut session, emitter(1, MIB)).await;
+        assert_eq!(format!("{open_refusal:?}"), variant);
     }
     session.submit(producer, &rows([2])).await;
     let delivery = session.next(consumer).await;
-    for (with, settlement) in [
+    for (variant, settlement) in [
         ("Confirmed", EmitterSettlement::Confirmed),
         ("StaleReference", EmitterSettlement::StaleReference),
         ("WrongConsumer", EmitterSettlement::WrongConsumer),
         ("InvalidReason", EmitterSettlement::InvalidReason),
         ("ConsumerEnded", EmitterSettlement::ConsumerEnded),
     ] {
-        let body = json!({"kind": "SettleEmitterBatchRequest", "with": with});
+        let body = json!({"kind": "SettleEmitterBatchRequest", "with": variant});
         node.post("answer", body).await;
         assert_eq!(session.ack(consumer, &delivery).await, settlement);
     }
@@ -773,15 +775,15 @@ async fn injected_endpoint_replies(protocol: ProtocolVersion) {
         session.ack(consumer, &delivery).await,
         EmitterSettlement::Confirmed
     );
-    for (kind, with) in [
+    for (kind, variant) in [
         ("SubmitBatchRequest", "Nonsense"),
         ("CommandRequest", "Confirmed"),
         ("AttachDomainClockRequest", "DomainNotFound"),
     ] {
         let (status, _) = node
-            .try_post("answer", json!({"kind": kind, "with": with}))
+            .try_post("answer", json!({"kind": kind, "with": variant}))
             .await;
-        assert_eq!(status, 400, "{kind} {with}");
+        assert_eq!(status, 400, "{kind} {variant}");
     }
 }
 
@@ -828,14 +830,14 @@ async fn clear_removes_injected_replies(protocol: ProtocolVersion) {
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
-    for (kind, with, endpoint) in [
+    for (kind, variant, endpoint) in [
         ("SubmitBatchRequest", "Busy", "ingestor"),
         ("OpenIngestorRequest", "EndpointUnavailable", "ingestor"),
         ("OpenEmitterRequest", "EndpointUnavailable", "emitter"),
         ("SettleEmitterBatchRequest", "StaleReference", "emitter"),
     ] {
         let name = &endpoint[..1];
-        let mut body = json!({"kind": kind, "with": with, "domain": "d"});
+        let mut body = json!({"kind": kind, "with": variant, "domain": "d"});
         body[endpoint] = json!(name);
         node.post("answer", body).await;
     }
@@ -875,17 +877,17 @@ async fn injected_description_changes(protocol: ProtocolVersion) {
             )
             .await;
         }
-        let (_, changed) = session.producer(ingestor(2, MIB)).await;
-        let same = nervix_wire::types::ProducerOpened {
+        let (_, changed_contract) = session.producer(ingestor(2, MIB)).await;
+        let new_contract = nervix_wire::types::ProducerOpened {
             attachment: producer.attachment,
-            ..changed
+            ..changed_contract
         };
-        assert_ne!(same, producer, "{change}");
-        let (_, changed) = session.consumer(emitter(2, MIB)).await;
-        assert_ne!(changed, consumer, "{change}");
+        assert_ne!(new_contract, producer, "{change}");
+        let (_, changed_contract) = session.consumer(emitter(2, MIB)).await;
+        assert_ne!(changed_contract, consumer, "{change}");
     }
-    let (_, changed) = session.consumer(emitter(2, MIB)).await;
-    assert_eq!(changed, consumer);
+    let (_, changed_contract) = session.consumer(emitter(2, MIB)).await;
+    assert_eq!(changed_contract, consumer);
 }
 
 // rule: P-2, P-6
@@ -918,21 +920,21 @@ async fn endpoints_survive_leader_change(protocol: ProtocolVersion) {
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
-    let mut feeding = Session::open_ready(&node.address(2)).await;
-    let mut reading = Session::open_ready(&node.address(1)).await;
-    let (producer, _) = feeding.producer(ingestor(1, MIB)).await;
-    let (consumer, _) = reading.consumer(emitter(1, MIB)).await;
-    let parked = reading.send(read(consumer)).await;
+    let mut producer_session = Session::open_ready(&node.address(2)).await;
+    let mut consumer_session = Session::open_ready(&node.address(1)).await;
+    let (producer, _) = producer_session.producer(ingestor(1, MIB)).await;
+    let (consumer, _) = consumer_session.consumer(emitter(1, MIB)).await;
+    let parked = consumer_session.send(read(consumer)).await;
     node.wait(json!({"parked_reads": 1})).await;
     for leader in [json!("node-2"), Value::Null] {
         node.post("leader", json!({"leader": leader})).await;
     }
-    let submission = feeding.submit(producer, &rows([5])).await;
-    let delivery = received(reading.reply_to(parked).await).unwrap();
+    let submission = producer_session.submit(producer, &rows([5])).await;
+    let delivery = received(consumer_session.reply_to(parked).await).unwrap();
     assert_eq!(values(&delivery), [5]);
-    reading.ack(consumer, &delivery).await;
+    consumer_session.ack(consumer, &delivery).await;
     assert_eq!(
-        feeding.outcome(submission).await,
+        producer_session.outcome(submission).await,
         SubmissionDisposition::SubmissionCompleted
     );
 }
@@ -940,18 +942,18 @@ async fn endpoints_survive_leader_change(protocol: ProtocolVersion) {
 // rule: EC-6, P-8
 async fn session_end_releases_endpoints(protocol: ProtocolVersion) {
     let node = node(protocol).await;
-    let mut feeding = Session::open_ready(&node.address(0)).await;
-    let (producer, _) = feeding.producer(ingestor(1, MIB)).await;
-    feeding.submit(producer, &rows([3])).await;
-    let mut reading = Session::open_ready(&node.address(0)).await;
-    let (consumer, _) = reading.consumer(emitter(1, MIB)).await;
-    let delivery = reading.next(consumer).await;
-    reading.send(read(consumer)).await;
+    let mut producer_session = Session::open_ready(&node.address(0)).await;
+    let (producer, _) = producer_session.producer(ingestor(1, MIB)).await;
+    producer_session.submit(producer, &rows([3])).await;
+    let mut consumer_session = Session::open_ready(&node.address(0)).await;
+    let (consumer, _) = consumer_session.consumer(emitter(1, MIB)).await;
+    let delivery = consumer_session.next(consumer).await;
+    consumer_session.send(read(consumer)).await;
     node.wait(json!({"parked_reads": 1, "outstanding_batches": 1}))
         .await;
-    feeding.half_close();
-    feeding.end().await;
-    reading.reset();
+    producer_session.half_close();
+    producer_session.end().await;
+    consumer_session.reset();
     node.wait(json!({
         "sessions": 0, "producers": 0, "consumers": 0, "parked_reads": 0, "outstanding_batches": 0
     }))
@@ -959,10 +961,10 @@ async fn session_end_releases_endpoints(protocol: ProtocolVersion) {
     // Submitted batches are still processed, and unsettled ones are redelivered.
     let mut other = Session::open_ready(&node.address(0)).await;
     let (consumer, _) = other.consumer(emitter(1, MIB)).await;
-    let again = other.next(consumer).await;
-    assert_eq!(again.identity, delivery.identity);
+    let redelivery = other.next(consumer).await;
+    assert_eq!(redelivery.identity, delivery.identity);
     assert_eq!(
-        other.ack(consumer, &again).await,
+        other.ack(consumer, &redelivery).await,
         EmitterSettlement::Confirmed
     );
 }
@@ -972,31 +974,31 @@ async fn blocking_subscription_stalls_producers(protocol: ProtocolVersion) {
     let node = parallel_node(protocol).await;
     node.execute(Some("d"), &["STOP;", "DROP EMITTER e;", "START;"])
         .await;
-    let mut reading = Session::open_ready(&node.address(0)).await;
-    reading
+    let mut consumer_session = Session::open_ready(&node.address(0)).await;
+    consumer_session
         .subscribe("CREATE SUBSCRIPTION x TO r BLOCKING;")
         .await;
-    let mut feeding = Session::open_ready(&node.address(0)).await;
-    let (producer, opened) = feeding.producer(ingestor(8, 8 * MIB)).await;
-    let wide: Vec<u32> = (0..opened.max_batch_rows.min(20_000)).collect();
-    let batch = rows(wide.iter().copied());
-    let mut fed = 0;
+    let mut producer_session = Session::open_ready(&node.address(0)).await;
+    let (producer, opened) = producer_session.producer(ingestor(8, 8 * MIB)).await;
+    let row_values: Vec<u32> = (0..opened.max_batch_rows.min(20_000)).collect();
+    let batch = rows(row_values.iter().copied());
+    let mut submit_count = 0;
     let blocked = loop {
-        let submission = feeding.submit(producer, &batch).await;
-        fed += wide.len();
-        taken(&mut feeding).await;
+        let submission = producer_session.submit(producer, &batch).await;
+        submit_count += row_values.len();
+        wait_until_processed(&mut producer_session).await;
         if node.counts().await["blocked_publications"] == 1 {
             break submission;
         }
     };
     let mut read = 0;
-    while read < fed {
-        if let ServerBody::SubscriptionRows(rows) = reading.event().await {
+    while read < submit_count {
+        if let ServerBody::SubscriptionRows(rows) = consumer_session.event().await {
             read += rows.row_count();
         }
     }
-    assert_eq!(read, fed);
-    feeding.outcome(blocked).await;
+    assert_eq!(read, submit_count);
+    producer_session.outcome(blocked).await;
 }
 
 // rule: P-1, EC-1, D-5

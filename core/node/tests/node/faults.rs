@@ -39,7 +39,7 @@ async fn cut_modes(protocol: ProtocolVersion) {
 // rule: D-6, E-3
 async fn cut_at_frame(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &[]).await;
-    for (index, (direction, kind, when, how, answered, executed)) in [
+    for (index, (direction, kind, when, cut_mode, is_answered, executed)) in [
         ("in", "CommandRequest", "before", "close", false, false),
         ("in", "CommandRequest", "after", "close", false, true),
         ("out", "CommandOutcome", "before", "close", false, true),
@@ -54,7 +54,7 @@ async fn cut_at_frame(protocol: ProtocolVersion) {
         // The second command triggers the cut.
         node.post(
             "cut",
-            json!({"how": how, "direction": direction, "kind": kind, "when": when, "nth": 2}),
+            json!({"how": cut_mode, "direction": direction, "kind": kind, "when": when, "nth": 2}),
         )
         .await;
         session.ask(show()).await;
@@ -62,17 +62,20 @@ async fn cut_at_frame(protocol: ProtocolVersion) {
         session
             .send(ClientRequest::CommandRequest(request.clone()))
             .await;
-        let mut seen = false;
+        let mut was_seen = false;
         loop {
             match session.frame().await {
-                Ok(ServerBody::Reply(_)) => seen = true,
+                Ok(ServerBody::Reply(_)) => was_seen = true,
                 Ok(_) => {}
                 Err(_) => break,
             }
         }
-        assert_eq!(seen, answered, "{direction} {kind} {when} {how}");
-        let counted = node.counts().await["executed"][&request.execution_reference] == 1;
-        assert_eq!(counted, executed, "{direction} {kind} {when} {how}");
+        assert_eq!(
+            was_seen, is_answered,
+            "{direction} {kind} {when} {cut_mode}"
+        );
+        let ran_once = node.counts().await["executed"][&request.execution_reference] == 1;
+        assert_eq!(ran_once, executed, "{direction} {kind} {when} {cut_mode}");
         let mut session = Session::open_ready(&node.address(0)).await;
         let outcome = session.command(request).await;
         let expected = if executed {
@@ -80,7 +83,10 @@ async fn cut_at_frame(protocol: ProtocolVersion) {
         } else {
             OutcomeOrigin::Executed
         };
-        assert_eq!(outcome.origin, expected, "{direction} {kind} {when} {how}");
+        assert_eq!(
+            outcome.origin, expected,
+            "{direction} {kind} {when} {cut_mode}"
+        );
     }
 }
 
@@ -185,19 +191,19 @@ async fn interleaved_transfer_parts(protocol: ProtocolVersion) {
         .await;
     let id = session.send(show()).await;
     let mut reassembler = Reassembler::new(id, session.dialect);
-    let whole = loop {
+    let reassembled_reply = loop {
         let reply = session.reply().await;
         assert_eq!(reply.request_id, id);
         let ReplyBody::TransferPart(part) = reply.body else {
             panic!("{reply:?}")
         };
         assert!(part.chunk.len() <= 16);
-        if let Some(whole) = reassembler.push(id, &part).unwrap() {
-            break whole;
+        if let Some(reassembled_reply) = reassembler.push(id, &part).unwrap() {
+            break reassembled_reply;
         }
     };
     assert!(!session.events.is_empty());
-    let ServerBody::Reply(reply) = whole.body else {
+    let ServerBody::Reply(reply) = reassembled_reply.body else {
         panic!("no reply")
     };
     assert!(matches!(reply.body, ReplyBody::CommandOutcome(_)));
@@ -208,14 +214,14 @@ async fn interleaved_transfer_parts(protocol: ProtocolVersion) {
     .await;
     let id = session.send(show()).await;
     let mut reassembler = Reassembler::new(id, session.dialect);
-    let mut refused = false;
+    let mut is_refused = false;
     for _ in 0..2 {
         let ReplyBody::TransferPart(part) = session.reply().await.body else {
             panic!("no part")
         };
-        refused |= reassembler.push(id, &part).is_err();
+        is_refused |= reassembler.push(id, &part).is_err();
     }
-    assert!(refused);
+    assert!(is_refused);
 }
 
 // rule: F-3, F-4
@@ -256,8 +262,11 @@ async fn wrong_reference(protocol: ProtocolVersion) {
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post("wrong_reference", json!({})).await;
     let request = command(None, "SHOW CLUSTER STATUS;");
-    let wrong = session.command(request.clone()).await;
-    assert_ne!(wrong.execution_reference, request.execution_reference);
+    let mismatched_outcome = session.command(request.clone()).await;
+    assert_ne!(
+        mismatched_outcome.execution_reference,
+        request.execution_reference
+    );
 }
 
 // rule: C-3, F-3
@@ -279,10 +288,10 @@ async fn raw_frames_and_notices_are_sent(protocol: ProtocolVersion) {
         node.post("inject", json!({"frame": frame})).await["sessions"],
         1
     );
-    assert!(matches!(session.event().await, ServerBody::ServerNotice(seen) if seen == notice));
+    assert!(matches!(session.event().await, ServerBody::ServerNotice(actual) if actual == notice));
     node.post("notice", json!({"level": "Warning", "message": "soon"}))
         .await;
-    assert!(matches!(session.event().await, ServerBody::ServerNotice(seen) if seen == notice));
+    assert!(matches!(session.event().await, ServerBody::ServerNotice(actual) if actual == notice));
 }
 
 // rule: D-6
@@ -375,21 +384,21 @@ async fn silence_stalls_connection(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &["--nodes", "3"]).await;
     let mut silent = Session::open_ready(&node.address(0)).await;
     let mut other = Session::open_ready(&node.address(1)).await;
-    let done = node.post("silence", json!({"node": "node-1"})).await;
-    assert_eq!(done["connections"], 1);
+    let response = node.post("silence", json!({"node": "node-1"})).await;
+    assert_eq!(response["connections"], 1);
     silent.send(show()).await;
     // The other node's sessions, and new ones of the same node, are served.
     other.ask(show()).await;
-    let mut later = Session::open_ready(&node.address(0)).await;
-    later.ask(show()).await;
+    let mut later_session = Session::open_ready(&node.address(0)).await;
+    later_session.ask(show()).await;
     assert_eq!(node.counts().await["frames"]["in"]["CommandRequest"], 2);
     node.post("silence", json!({"silent": false})).await;
-    let answered = loop {
+    let first_reply = loop {
         if let ServerBody::Reply(reply) = silent.frame().await.unwrap() {
             break reply;
         }
     };
-    assert!(matches!(answered.body, ReplyBody::CommandOutcome(_)));
+    assert!(matches!(first_reply.body, ReplyBody::CommandOutcome(_)));
     assert_eq!(node.counts().await["frames"]["in"]["CommandRequest"], 3);
 
     node.post("silence", json!({"node": "node-1"})).await;

@@ -183,7 +183,7 @@ fn with_echo(id: &ArrayRef, mut columns: Vec<ArrayRef>) -> Vec<ArrayRef> {
 
 fn not_admitted(disposition: &SubmissionDisposition) -> Option<SubmissionRefusal> {
     match disposition {
-        SubmissionDisposition::SubmissionNotAdmitted(refused) => Some(refused.refusal),
+        SubmissionDisposition::SubmissionNotAdmitted(rejection) => Some(rejection.refusal),
         _ => None,
     }
 }
@@ -214,44 +214,41 @@ struct Endpoints {
 }
 
 async fn opened(session: &mut Session) -> Endpoints {
-    let (consumer, described) = session
+    let (consumer, contract) = session
         .consumer(open_emitter(DOMAIN, "typed_out", output_fields(), 4, MIB))
         .await;
-    assert_eq!(described.fields, output_fields());
+    assert_eq!(contract.fields, output_fields());
     assert_eq!(
-        (described.generation, &described.window),
+        (contract.generation, &contract.window),
         (1, &ConsumerWindow::SequentialConsumerWindow)
     );
-    assert_eq!(described.ack_timeout_nanos, 60_000_000_000);
+    assert_eq!(contract.ack_timeout_nanos, 60_000_000_000);
+    assert_eq!((contract.granted_batches, contract.granted_bytes), (4, MIB));
     assert_eq!(
-        (described.granted_batches, described.granted_bytes),
-        (4, MIB)
-    );
-    assert_eq!(
-        (described.max_batch_rows, described.max_batch_bytes),
+        (contract.max_batch_rows, contract.max_batch_bytes),
         (16, MIB)
     );
-    let (producer, described) = session
+    let (producer, contract) = session
         .producer(open_ingestor(DOMAIN, "typed_in", input_fields(), 2, MIB))
         .await;
-    assert_eq!(described.fields, input_fields());
+    assert_eq!(contract.fields, input_fields());
     assert_eq!(
-        (described.generation, described.admission),
+        (contract.generation, contract.admission),
         (1, ProducerAdmission::Open)
     );
-    assert_eq!(described.window, ProducerWindow::SequentialProducerWindow);
+    assert_eq!(contract.window, ProducerWindow::SequentialProducerWindow);
     assert_eq!(
         (
-            described.granted_batches,
-            described.granted_bytes,
-            described.max_batch_bytes
+            contract.granted_batches,
+            contract.granted_bytes,
+            contract.max_batch_bytes
         ),
         (2, MIB, MIB)
     );
     assert_eq!(
         (
-            described.retry_backoff_nanos,
-            described.retry_max_backoff_nanos
+            contract.retry_backoff_nanos,
+            contract.retry_max_backoff_nanos
         ),
         (100_000_000, 1_000_000_000)
     );
@@ -271,8 +268,8 @@ fn check_delivery(delivery: &EmitterBatchReceived) {
     );
     let submitted = columns();
     let expected = with_echo(&submitted[0], submitted.clone());
-    for (index, (got, expected)) in batch.columns().iter().zip(&expected).enumerate() {
-        assert_eq!(got.to_data(), expected.to_data(), "column {index}");
+    for (index, (actual, expected)) in batch.columns().iter().zip(&expected).enumerate() {
+        assert_eq!(actual.to_data(), expected.to_data(), "column {index}");
     }
     // Comparing floats as numbers would not see these.
     let f32v = batch.column(10).as_any().downcast_ref::<Float32Array>();
@@ -334,11 +331,11 @@ async fn typed_rows_round_trip(protocol: ProtocolVersion) {
     assert_eq!(cancelled.stage, CancellationStage::BeforeAdmission);
 
     let submitted = columns();
-    let wrong = stream(
+    let wrong_schema_stream = stream(
         &output_fields(),
         with_echo(&submitted[0], submitted.clone()),
     );
-    let submission = session.submit(producer, &wrong).await;
+    let submission = session.submit(producer, &wrong_schema_stream).await;
     let outcome = session.outcome(submission).await;
     assert_eq!(
         not_admitted(&outcome),
@@ -358,19 +355,19 @@ async fn typed_rows_round_trip(protocol: ProtocolVersion) {
         )
         .await;
     assert_eq!(retried, EmitterSettlement::Confirmed);
-    let again = session.next(consumer).await;
+    let redelivery = session.next(consumer).await;
     assert_eq!(
-        (again.identity, &again.batch),
+        (redelivery.identity, &redelivery.batch),
         (delivery.identity, &delivery.batch)
     );
-    assert_ne!(again.reference, delivery.reference);
+    assert_ne!(redelivery.reference, delivery.reference);
     assert_eq!(
         session.ack(consumer, &delivery).await,
         EmitterSettlement::StaleReference
     );
     assert!(!session.answered_meanwhile(first));
     assert_eq!(
-        session.ack(consumer, &again).await,
+        session.ack(consumer, &redelivery).await,
         EmitterSettlement::Confirmed
     );
     assert_eq!(
@@ -398,8 +395,11 @@ async fn typed_rows_round_trip(protocol: ProtocolVersion) {
     // The window takes one batch at a time.
     let third = session.submit(producer, &row(5)).await;
     let fourth = session.submit(producer, &row(6)).await;
-    let refused = session.outcome(fourth).await;
-    assert_eq!(not_admitted(&refused), Some(SubmissionRefusal::Busy));
+    let refused_outcome = session.outcome(fourth).await;
+    assert_eq!(
+        not_admitted(&refused_outcome),
+        Some(SubmissionRefusal::Busy)
+    );
     for id in [5, 6] {
         let submission = if id == 5 {
             third

@@ -84,11 +84,11 @@ async fn repeated_reference_recovers_conflicts_or_expires(protocol: ProtocolVers
         CommandDisposition::ExecutionReferenceConflict(conflict)
             if conflict.conflict == ExecutionReferenceConflictKind::Content
     ));
-    let elsewhere = CommandRequest {
+    let other_request = CommandRequest {
         domain: Some("d".to_owned()),
         ..first.clone()
     };
-    let conflict = session.command(elsewhere).await.disposition;
+    let conflict = session.command(other_request).await.disposition;
     assert!(matches!(
         conflict,
         CommandDisposition::ExecutionReferenceConflict(conflict)
@@ -101,26 +101,26 @@ async fn repeated_reference_recovers_conflicts_or_expires(protocol: ProtocolVers
     node.post("clock", json!({"advance": "16m"})).await;
     let expired = session.command(first).await.disposition;
     assert_eq!(expired, CommandDisposition::ExecutionReferenceExpired);
-    let fresh = session
+    let fresh_outcome = session
         .command(command(None, "CREATE UNPACED DOMAIN f;"))
         .await;
-    assert!(completed(&fresh.disposition));
+    assert!(completed(&fresh_outcome.disposition));
 }
 
 // rule: E-1, C-8
 async fn bad_references_are_rejected_before_any_effect(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
-    for bad in ["", "a b", "read-1"] {
+    for invalid_reference in ["", "a b", "read-1"] {
         let request = CommandRequest {
-            execution_reference: bad.to_owned(),
+            execution_reference: invalid_reference.to_owned(),
             ..command(None, "CREATE UNPACED DOMAIN d;")
         };
         let rejected = rejection(session.ask(ClientRequest::CommandRequest(request)).await);
         assert_eq!(
             rejected.rejection,
             RequestRejection::InvalidRequest,
-            "{bad}"
+            "{invalid_reference}"
         );
         assert_eq!(rejected.field.as_deref(), Some("execution_reference"));
     }
@@ -136,7 +136,7 @@ async fn bad_references_are_rejected_before_any_effect(protocol: ProtocolVersion
 async fn refuses_multiple_and_client_side_statements(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
-    for (query, named) in [
+    for (query, expected_text) in [
         (
             "CREATE UNPACED DOMAIN d; CREATE UNPACED DOMAIN e;",
             "CREATE UNPACED DOMAIN e;",
@@ -152,7 +152,11 @@ async fn refuses_multiple_and_client_side_statements(protocol: ProtocolVersion) 
             CommandDisposition::RequestFailed,
             "{query}"
         );
-        assert!(outcome.message.contains(named), "{}", outcome.message);
+        assert!(
+            outcome.message.contains(expected_text),
+            "{}",
+            outcome.message
+        );
         let span = outcome.diagnostics[0].span.unwrap();
         let text = &query[span.start as usize..span.end as usize];
         assert!(outcome.message.contains(text), "{text}");
@@ -226,7 +230,7 @@ async fn select_domain_sends_snapshot(protocol: ProtocolVersion) {
     ));
     assert!(matches!(
         session.event().await,
-        ServerBody::DomainSnapshotObserved(repeated) if repeated.domain == "d"
+        ServerBody::DomainSnapshotObserved(snapshot) if snapshot.domain == "d"
     ));
     let ReplyBody::DomainSelectionOutcome(outcome) = session.ask(select("e")).await else {
         panic!("no selection")
@@ -250,8 +254,11 @@ async fn requests_in_flight_are_limited_and_unique(protocol: ProtocolVersion) {
         session.send(ClientRequest::ListDomainsRequest).await;
     }
     node.wait(json!({"held": 64})).await;
-    let many = rejection(session.ask(ClientRequest::ListDomainsRequest).await);
-    assert_eq!(many.rejection, RequestRejection::TooManyRequestsInFlight);
+    let overload_rejection = rejection(session.ask(ClientRequest::ListDomainsRequest).await);
+    assert_eq!(
+        overload_rejection.rejection,
+        RequestRejection::TooManyRequestsInFlight
+    );
     session.send_as(7, ClientRequest::ListDomainsRequest).await;
     let duplicate = session.reply().await;
     assert_eq!(duplicate.request_id, 7);
@@ -260,14 +267,14 @@ async fn requests_in_flight_are_limited_and_unique(protocol: ProtocolVersion) {
         RequestRejection::DuplicateRequestId
     );
     node.post("release", json!({})).await;
-    let mut answered: Vec<u64> = Vec::new();
+    let mut answered_ids: Vec<u64> = Vec::new();
     for _ in 0..64 {
         let reply = session.reply().await;
         assert!(matches!(reply.body, ReplyBody::DomainList(_)));
-        answered.push(reply.request_id);
+        answered_ids.push(reply.request_id);
     }
-    answered.sort_unstable();
-    assert_eq!(answered, (1..=64).collect::<Vec<_>>());
+    answered_ids.sort_unstable();
+    assert_eq!(answered_ids, (1..=64).collect::<Vec<_>>());
 }
 
 // rule: C-9, C-10
@@ -297,8 +304,8 @@ async fn cancel_reports_admission(protocol: ProtocolVersion) {
             matches!(reply.body, ReplyBody::RequestCancelled(cancelled) if cancelled.stage == stage)
         );
         node.wait(json!({"held": 0})).await;
-        let counted = node.counts().await["executed"][&request.execution_reference] == 1;
-        assert_eq!(counted, executed);
+        let ran_once = node.counts().await["executed"][&request.execution_reference] == 1;
+        assert_eq!(ran_once, executed);
         let ReplyBody::CancelOutcome(outcome) = session.ask(cancel).await else {
             panic!("no outcome of the cancellation")
         };
@@ -373,8 +380,11 @@ async fn password_requires_credentials(protocol: ProtocolVersion) {
     let address = node.address(0);
     let exchange = "/nervix.session.Session/Exchange";
     let right = "Basic ZGVmYXVsdDpzZWNyZXQ=";
-    for wrong in [None, Some("Basic ZGVmYXVsdDp3cm9uZw=="), Some("Bearer x")] {
-        assert_eq!(call(&address, exchange, wrong).await.err(), Some(Some(16)));
+    for invalid_header in [None, Some("Basic ZGVmYXVsdDp3cm9uZw=="), Some("Bearer x")] {
+        assert_eq!(
+            call(&address, exchange, invalid_header).await.err(),
+            Some(Some(16))
+        );
     }
     assert_eq!(
         call(&address, "/nervix.session.Session/Nothing", Some(right))
@@ -521,10 +531,14 @@ async fn loads_script_before_serving(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &["--load", path.to_str().unwrap()]).await;
     std::fs::remove_file(&path).unwrap();
     let mut session = Session::open_ready(&node.address(0)).await;
-    let shown = session
+    let show_outcome = session
         .command(command(Some("d"), "SHOW CREATE RELAY r;"))
         .await;
-    assert!(completed(&shown.disposition), "{}", shown.message);
+    assert!(
+        completed(&show_outcome.disposition),
+        "{}",
+        show_outcome.message
+    );
     let ReplyBody::SubscribeOutcome(_) =
         session.ask(subscribe("CREATE SUBSCRIPTION x TO r;")).await
     else {

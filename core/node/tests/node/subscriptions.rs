@@ -30,7 +30,7 @@ fn event_handle(event: &ServerBody) -> SubscriptionHandle {
     }
 }
 
-fn failed(body: &ReplyBody) -> bool {
+fn is_failure(body: &ReplyBody) -> bool {
     match body {
         ReplyBody::SubscribeOutcome(outcome) => !matches!(
             outcome.disposition,
@@ -107,7 +107,7 @@ async fn name_is_exclusive_until_deleted(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &[]).await.with_relay().await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let first = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
-    assert!(failed(
+    assert!(is_failure(
         &session.ask(subscribe("CREATE SUBSCRIPTION x TO r;")).await
     ));
     let mut other = Session::open_ready(&node.address(0)).await;
@@ -119,7 +119,7 @@ async fn name_is_exclusive_until_deleted(protocol: ProtocolVersion) {
         outcome.disposition,
         UnsubscribeDisposition::SubscriptionDeleted(_)
     ));
-    assert!(failed(&session.ask(unsubscribe("x")).await));
+    assert!(is_failure(&session.ask(unsubscribe("x")).await));
     let third = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     // Each session counts from 1, and a refused opening takes no number.
     let generations = [first, second, third].map(|opened| opened.subscription.generation);
@@ -138,13 +138,13 @@ async fn invalid_statement_has_diagnostic(protocol: ProtocolVersion) {
         "CREATE SUBSCRIPTION",
     ] {
         assert!(
-            failed(&session.ask(subscribe(statement)).await),
+            is_failure(&session.ask(subscribe(statement)).await),
             "{statement}"
         );
     }
     node.post("refuse_subscribe", json!({"message": "not now"}))
         .await;
-    assert!(failed(
+    assert!(is_failure(
         &session.ask(subscribe("CREATE SUBSCRIPTION x TO r;")).await
     ));
     session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
@@ -198,18 +198,18 @@ async fn dropping_counts_lost_rows(protocol: ProtocolVersion) {
     )
     .await;
     // The flood finished without a reader. Drain the queued rows, then one final row.
-    let (mut received, mut lost) = (0, 0);
-    while received + lost < u64::from(times * batch) {
+    let (mut received, mut lost_rows) = (0, 0);
+    while received + lost_rows < u64::from(times * batch) {
         let event = session.event().await;
         assert_eq!(event_handle(&event), opened.subscription);
         match event {
             ServerBody::SubscriptionRows(rows) => received += rows.row_count() as u64,
-            ServerBody::SubscriptionDeliveryLost(loss) => lost += loss.dropped_rows,
+            ServerBody::SubscriptionDeliveryLost(loss) => lost_rows += loss.dropped_rows,
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(received + lost, u64::from(times * batch));
-    assert!(lost > 0);
+    assert_eq!(received + lost_rows, u64::from(times * batch));
+    assert!(lost_rows > 0);
     assert!(received >= (LANE_CAPACITY_FRAMES as u64) * u64::from(batch));
 }
 

@@ -44,7 +44,7 @@ fn completed(outcome: &CommandOutcome) -> bool {
     matches!(outcome.disposition, CommandDisposition::CommandCompleted(_))
 }
 
-fn failed(outcome: &CommandOutcome) -> bool {
+fn is_failure(outcome: &CommandOutcome) -> bool {
     outcome.disposition == CommandDisposition::RequestFailed
 }
 
@@ -119,7 +119,7 @@ async fn exists(node: &Node, target: &str) -> bool {
     node.try_post("execute", body).await.0 == 200
 }
 
-async fn only(node: &Node) -> Value {
+async fn only_transaction(node: &Node) -> Value {
     node.get("transactions").await["transactions"][0].clone()
 }
 
@@ -128,12 +128,15 @@ async fn begin_requires_domain_and_no_open_transaction(protocol: ProtocolVersion
     let (_node, mut session) = started(protocol).await;
     for domain in [None, Some("nowhere")] {
         let outcome = session.command(command(domain, "BEGIN;")).await;
-        assert!(failed(&outcome) && outcome.transaction.is_none());
+        assert!(is_failure(&outcome) && outcome.transaction.is_none());
     }
     begin(&mut session).await;
-    let again = session.command(command(Some("d"), "BEGIN;")).await;
-    assert!(failed(&again));
-    assert_eq!(status(&again).state, TransactionState::TransactionOpen);
+    let second_begin = session.command(command(Some("d"), "BEGIN;")).await;
+    assert!(is_failure(&second_begin));
+    assert_eq!(
+        status(&second_begin).state,
+        TransactionState::TransactionOpen
+    );
 }
 
 // rule
@@ -190,7 +193,7 @@ async fn refused_append_changes_nothing(protocol: ProtocolVersion) {
     ] {
         let before = node.counts().await["forbidden_in_transaction"].clone();
         let outcome = session.command(request.clone()).await;
-        assert!(failed(&outcome), "{}", request.query);
+        assert!(is_failure(&outcome), "{}", request.query);
         assert!(outcome.transaction_admission.is_none());
         let status = status(&outcome);
         assert_eq!(
@@ -223,7 +226,7 @@ async fn several_statements_are_reported_one_by_one(protocol: ProtocolVersion) {
     let relays = "CREATE RELAY x SCHEMA t UNBRANCHED; CREATE RELAY tr SCHEMA t UNBRANCHED;";
     let query = format!("{relays} {operation};");
     let outcome = session.command(at(2, &query)).await;
-    assert!(failed(&outcome));
+    assert!(is_failure(&outcome));
     let dispositions: Vec<_> = outcome
         .statements
         .iter()
@@ -245,7 +248,7 @@ async fn several_statements_are_reported_one_by_one(protocol: ProtocolVersion) {
         format!("SHOW TRANSACTIONS; {operation};"),
         format!("{operation}; DESCRIBE TRANSACTION;"),
     ] {
-        assert!(failed(&session.command(at(3, &query)).await));
+        assert!(is_failure(&session.command(at(3, &query)).await));
     }
     let commit = at(3, &format!("{operation}; COMMIT;"));
     let outcome = session.command(commit).await;
@@ -255,8 +258,8 @@ async fn several_statements_are_reported_one_by_one(protocol: ProtocolVersion) {
         TransactionState::TransactionCommitted
     );
     assert!(exists(&node, "RELAY x").await);
-    let outside = session.command(command(Some("d"), "START; STOP;")).await;
-    assert!(failed(&outside) && outside.transaction.is_none());
+    let script_outcome = session.command(command(Some("d"), "START; STOP;")).await;
+    assert!(is_failure(&script_outcome) && script_outcome.transaction.is_none());
 }
 
 // rule: X-4
@@ -270,10 +273,13 @@ async fn stale_preview_leaves_transaction_open(protocol: ProtocolVersion) {
     let mut commit = at(2, "COMMIT;");
     commit.expected_preview = Some(old.clone());
     let outcome = session.command(commit).await;
-    let CommandDisposition::PreviewStale(stale) = &outcome.disposition else {
+    let CommandDisposition::PreviewStale(stale_preview) = &outcome.disposition else {
         panic!("{outcome:?}")
     };
-    assert_eq!((&stale.expected, &stale.current), (&old, &new));
+    assert_eq!(
+        (&stale_preview.expected, &stale_preview.current),
+        (&old, &new)
+    );
     assert_eq!(status(&outcome).state, TransactionState::TransactionOpen);
     assert!(!exists(&node, "SCHEMA t").await);
     let mut commit = at(2, "COMMIT;");
@@ -290,7 +296,7 @@ async fn failed_commit_names_operation(protocol: ProtocolVersion) {
     node.execute(Some("d"), &["CREATE RELAY x SCHEMA s UNBRANCHED;"])
         .await;
     let outcome = session.command(at(2, "COMMIT;")).await;
-    assert!(failed(&outcome));
+    assert!(is_failure(&outcome));
     let status = status(&outcome);
     let TransactionState::TransactionFailed(reason) = status.state else {
         panic!("{status:?}")
@@ -361,11 +367,11 @@ async fn transaction_expires_unless_it_is_renewed(protocol: ProtocolVersion) {
         inspect(&mut other, None, None).await,
         InspectionDisposition::TransactionInspected(_)
     ));
-    assert_eq!(only(&node).await["state"], "OPEN");
+    assert_eq!(only_transaction(&node).await["state"], "OPEN");
     node.post("clock", json!({"advance": "1m"})).await;
-    assert_eq!(only(&node).await["state"], "EXPIRED");
+    assert_eq!(only_transaction(&node).await["state"], "EXPIRED");
     let outcome = other.command(at(1, RELAY)).await;
-    assert!(failed(&outcome));
+    assert!(is_failure(&outcome));
     assert_eq!(status(&outcome).state, TransactionState::TransactionExpired);
     assert!(!exists(&node, "SCHEMA t").await);
     // Once the expiry is reported, the next command runs outside a transaction.
@@ -405,11 +411,11 @@ async fn transaction_survives_session_loss(protocol: ProtocolVersion) {
         executed
     );
     // The position is part of the reference's content.
-    let moved = CommandRequest {
+    let moved_request = CommandRequest {
         expected_transaction_position: Some(1),
         ..first
     };
-    let outcome = session.command(moved).await;
+    let outcome = session.command(moved_request).await;
     assert!(matches!(
         outcome.disposition,
         CommandDisposition::ExecutionReferenceConflict(_)
@@ -429,7 +435,7 @@ async fn takeover_is_reported_once(protocol: ProtocolVersion) {
     let outcome = session.command(at(0, SCHEMA)).await;
     assert!(matches!(
         &outcome.disposition,
-        CommandDisposition::TransactionTakenOver(taken) if taken.transaction_id == id
+        CommandDisposition::TransactionTakenOver(takeover) if takeover.transaction_id == id
     ));
     assert!(completed(
         &session.command(command(Some("d"), SCHEMA)).await
@@ -443,7 +449,7 @@ async fn takeover_is_reported_once(protocol: ProtocolVersion) {
         outcome.disposition,
         CommandDisposition::TransactionTakenOver(_)
     ));
-    assert_eq!(only(&node).await["session"], 0);
+    assert_eq!(only_transaction(&node).await["session"], 0);
 }
 
 // rule: X-6
@@ -494,7 +500,7 @@ async fn attach_refusal_reasons(protocol: ProtocolVersion) {
         TransactionState::TransactionCommitted
     );
     // A command that was never admitted fails permanently.
-    assert!(failed(&ann.command(at(0, SCHEMA)).await));
+    assert!(is_failure(&ann.command(at(0, SCHEMA)).await));
 }
 
 // rule: X-6, D-1
@@ -522,7 +528,7 @@ async fn leader_change_detaches_transaction(protocol: ProtocolVersion) {
     ));
     let mut second = Session::open_ready(&node.address(1)).await;
     // Without an attach the session holds nothing.
-    assert!(failed(&second.command(at(1, RELAY)).await));
+    assert!(is_failure(&second.command(at(1, RELAY)).await));
     attached(&mut second, &id).await;
     append(&mut second, 1, RELAY).await;
     node.post("leader", json!({"leader": "node-1"})).await;
@@ -554,7 +560,7 @@ async fn detached_is_reported_until_attach(protocol: ProtocolVersion) {
     append(&mut session, 0, SCHEMA).await;
     node.post("transaction", json!({"action": "expire", "id": id}))
         .await;
-    assert!(failed(&session.command(at(1, "COMMIT;")).await));
+    assert!(is_failure(&session.command(at(1, "COMMIT;")).await));
     let (code, _) = node
         .try_post("transaction", json!({"action": "detach"}))
         .await;
@@ -711,13 +717,15 @@ async fn inspection_lists_operations(protocol: ProtocolVersion) {
     assert!(description
         .message
         .contains("operation 1: CREATE_CONFIGURATION kind=schema name=t"));
-    let shown = session.command(command(None, "SHOW TRANSACTIONS;")).await;
-    assert!(shown.message.contains(&id) && shown.message.contains("OPEN, accepted 2"));
+    let show_outcome = session.command(command(None, "SHOW TRANSACTIONS;")).await;
+    assert!(
+        show_outcome.message.contains(&id) && show_outcome.message.contains("OPEN, accepted 2")
+    );
     // Other reads are refused and leave the position unchanged.
     assert!(!completed(
         &session.command(command(Some("d"), "SHOW INGESTORS;")).await
     ));
-    assert_eq!(status(&shown).accepted_operations, 2);
+    assert_eq!(status(&show_outcome).accepted_operations, 2);
 }
 
 // rule: X-5, E-6

@@ -47,15 +47,15 @@ async fn session_keeps_initial_limits() {
     let fields: Vec<_> = (0..200).map(|n| format!("field_{n} U8")).collect();
     let schema = format!("CREATE SCHEMA long (\n  {}\n);", fields.join(",\n  "));
     node.execute(Some("d"), &[&schema]).await;
-    let shown = command(Some("d"), "SHOW CREATE SCHEMA long;");
+    let show_request = command(Some("d"), "SHOW CREATE SCHEMA long;");
     let id = after
-        .send(ClientRequest::CommandRequest(shown.clone()))
+        .send(ClientRequest::CommandRequest(show_request.clone()))
         .await;
     let ReplyBody::TransferPart(part) = after.reply_to(id).await else {
         panic!("no part")
     };
     assert!(part.total_bytes > 1024);
-    assert_eq!(before.command(shown).await.message, schema);
+    assert_eq!(before.command(show_request).await.message, schema);
     let mut after = Session::open_ready(&node.address(0)).await;
     after.subscribe("CREATE SUBSCRIPTION s TO r;").await;
     let rows: Vec<_> = (0..100).map(|n| json!({ "n": n })).collect();
@@ -72,12 +72,12 @@ async fn session_keeps_initial_limits() {
         }
     }
     assert!(frames > 1);
-    for wrong in [
+    for invalid_limits in [
         json!({"frame": 1000}),
         json!({"depth": 129}),
         json!({"string": 0}),
     ] {
-        let mut body = wrong;
+        let mut body = invalid_limits;
         body["node"] = json!("node-1");
         assert_eq!(node.try_post("limits", body).await.0, 400);
     }
@@ -95,9 +95,9 @@ async fn injected_limit_defects() {
     let mut session = Session::open(&node.address(0)).await;
     assert_eq!(session.limits(), Ok(None));
     assert_eq!(&session.raw_frame().await.unwrap()[4..8], b"NXEL");
-    let older = Node::start(ProtocolVersion::Nxsm, &[]).await;
-    older.post("opening", json!({"limits": "all"})).await;
-    let mut session = Session::open(&older.address(0)).await;
+    let nxsm_node = Node::start(ProtocolVersion::Nxsm, &[]).await;
+    nxsm_node.post("opening", json!({"limits": "all"})).await;
+    let mut session = Session::open(&nxsm_node.address(0)).await;
     assert_eq!(session.limits(), Ok(Some(Limits::default())));
     assert_eq!(&session.raw_frame().await.unwrap()[4..8], b"NXSM");
 }
@@ -113,29 +113,29 @@ async fn refuses_archive_with_different_limits() {
     let address = node.address(0);
     let mut silent = call_with(&address, UPLOAD, None, None).await.unwrap();
     assert_eq!(silent.end().await, CallEnd::Status(3));
-    let changed = "nervix-session-bounds-changed";
+    let change_header = "nervix-session-bounds-changed";
     node.post("limits", json!({"node": "node-1", "depth": 32}))
         .await;
-    let mut refused = begin(&address, "UploadResource").await;
-    assert_eq!(refused.end().await, CallEnd::Status(9));
-    assert_eq!(refused.announced[changed], "1");
-    let limits = refused.limits().unwrap().unwrap();
+    let mut refused_call = begin(&address, "UploadResource").await;
+    assert_eq!(refused_call.end().await, CallEnd::Status(9));
+    assert_eq!(refused_call.announced[change_header], "1");
+    let limits = refused_call.limits().unwrap().unwrap();
     assert_eq!(limits.depth, 32);
-    let mut served = call_with(&address, UPLOAD, None, Some(limits))
+    let mut served_call = call_with(&address, UPLOAD, None, Some(limits))
         .await
         .unwrap();
     let archive = tar(&[("a", b"1")]);
-    served
+    served_call
         .send_upload(UploadPart::UploadStart(upload_start("one", &archive)))
         .await;
-    served.send_upload_chunks(&archive).await;
-    served.half_close();
-    let reply = served.upload_reply().await.unwrap();
+    served_call.send_upload_chunks(&archive).await;
+    served_call.half_close();
+    let reply = served_call.upload_reply().await.unwrap();
     assert!(matches!(
         reply.disposition,
         UploadDisposition::ResourceInstalled(_)
     ));
-    assert_eq!(served.limits(), Ok(Some(limits)));
+    assert_eq!(served_call.limits(), Ok(Some(limits)));
     assert_eq!(node.counts().await["calls"]["LimitsRefused"], 2);
 }
 
@@ -155,10 +155,10 @@ async fn identity_conflict_depends_on_version() {
             let archive = tar(&[("a", content)]);
             let start = upload_start("one", &archive);
             let reply = upload(&node.address(0), &start, &archive).await.unwrap();
-            if let UploadDisposition::UploadFailed(failed) = reply.disposition {
+            if let UploadDisposition::UploadFailed(failure_details) = reply.disposition {
                 assert_eq!(content, b"2");
-                assert_eq!(failed.failure, failure);
-                assert_eq!(failed.assigned_version, Some(1));
+                assert_eq!(failure_details.failure, failure);
+                assert_eq!(failure_details.assigned_version, Some(1));
             }
         }
     }
@@ -169,7 +169,7 @@ async fn refusal(session: &mut Session, request: ClientRequest) -> SubscriptionR
         panic!("no outcome")
     };
     match outcome.disposition {
-        SubscribeDisposition::SubscriptionRefused(refused) => refused.refusal,
+        SubscribeDisposition::SubscriptionRefused(rejection) => rejection.refusal,
         other => panic!("{other:?}"),
     }
 }
@@ -183,7 +183,7 @@ async fn subscription_refusal_reasons() {
         .await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION s TO r;").await;
-    let expecting = |schema| {
+    let subscribe_with_schema = |schema| {
         ClientRequest::SubscribeRequest(SubscribeRequest {
             expected_schema: Some(schema),
             ..match subscribe("CREATE SUBSCRIPTION t TO r;") {
@@ -211,11 +211,16 @@ async fn subscription_refusal_reasons() {
             subscribe("CREATE SUBSCRIPTION t TO r WHERE x > 1;"),
             SubscriptionRefusal::InvalidFilter,
         ),
-        (expecting(other), SubscriptionRefusal::RelayChanged),
+        (
+            subscribe_with_schema(other),
+            SubscriptionRefusal::RelayChanged,
+        ),
     ] {
         assert_eq!(refusal(&mut session, request).await, reason);
     }
-    let ReplyBody::SubscribeOutcome(outcome) = session.ask(expecting(opened.schema)).await else {
+    let ReplyBody::SubscribeOutcome(outcome) =
+        session.ask(subscribe_with_schema(opened.schema)).await
+    else {
         panic!("no outcome")
     };
     assert!(matches!(
@@ -224,15 +229,15 @@ async fn subscription_refusal_reasons() {
     ));
     node.post("refuse_subscribe", json!({"refusal": "DomainNotFound"}))
         .await;
-    let again = subscribe("CREATE SUBSCRIPTION u TO r;");
+    let second_request = subscribe("CREATE SUBSCRIPTION u TO r;");
     assert_eq!(
-        refusal(&mut session, again.clone()).await,
+        refusal(&mut session, second_request.clone()).await,
         SubscriptionRefusal::DomainNotFound
     );
-    let began = session.command(command(Some("d"), "BEGIN;")).await;
-    assert!(completed(&began.disposition));
+    let begin_outcome = session.command(command(Some("d"), "BEGIN;")).await;
+    assert!(completed(&begin_outcome.disposition));
     assert_eq!(
-        refusal(&mut session, again).await,
+        refusal(&mut session, second_request).await,
         SubscriptionRefusal::InTransaction
     );
 }
@@ -242,12 +247,12 @@ async fn subscription_refusal_reasons() {
 async fn slow_request_reports_progress() {
     let node = Node::start(ProtocolVersion::Nxel, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
-    let asking = |request_id, interval| ClientMessage {
+    let interval_request = |request_id, interval| ClientMessage {
         request_id,
         request: ClientRequest::ListDomainsRequest,
         progress_interval_ms: Some(interval),
     };
-    session.send_message(asking(1, 99)).await;
+    session.send_message(interval_request(1, 99)).await;
     assert!(matches!(
         session.reply_to(1).await,
         ReplyBody::RequestRejected(it) if it.rejection == RequestRejection::InvalidRequest
@@ -257,7 +262,7 @@ async fn slow_request_reports_progress() {
         json!({"kind": "ListDomainsRequest", "when": "before"}),
     )
     .await;
-    session.send_message(asking(2, 100)).await;
+    session.send_message(interval_request(2, 100)).await;
     for _ in 0..2 {
         assert_eq!(session.reply_to(2).await, ReplyBody::RequestProgress);
     }
@@ -283,23 +288,23 @@ async fn stop_drains_batches_in_flight() {
         .await;
     let rows = json!({"domain": "d", "relay": "r", "rows": [{"n": 1}]});
     node.post("publish", rows).await;
-    let mut watching = Session::open_ready(&node.address(0)).await;
-    let mut stopping = Session::open_ready(&node.address(0)).await;
+    let mut watcher = Session::open_ready(&node.address(0)).await;
+    let mut stop_session = Session::open_ready(&node.address(0)).await;
     let stop = ClientRequest::CommandRequest(command(Some("d"), "STOP;"));
-    let stopped = stopping.send(stop).await;
-    assert_eq!(status(&mut watching).await, DomainStatus::Stopping);
-    let start = watching.command(command(Some("d"), "START;")).await;
+    let stopped = stop_session.send(stop).await;
+    assert_eq!(status(&mut watcher).await, DomainStatus::Stopping);
+    let start = watcher.command(command(Some("d"), "START;")).await;
     assert_eq!(start.disposition, CommandDisposition::RequestFailed);
     assert!(start.message.contains("stopping"), "{}", start.message);
     // The emitter has no consumer, so drop it together with its last batch.
     node.execute(Some("d"), &["DROP EMITTER e;"]).await;
-    assert_eq!(status(&mut watching).await, DomainStatus::Stopped);
-    let ReplyBody::CommandOutcome(outcome) = stopping.reply_to(stopped).await else {
+    assert_eq!(status(&mut watcher).await, DomainStatus::Stopped);
+    let ReplyBody::CommandOutcome(outcome) = stop_session.reply_to(stopped).await else {
         panic!("no outcome")
     };
     assert!(completed(&outcome.disposition));
     assert!(completed(
-        &watching
+        &watcher
             .command(command(Some("d"), "START;"))
             .await
             .disposition
@@ -317,9 +322,12 @@ async fn domains_are_stopped_outside_of_transactions() {
     session.command(command(Some("d"), "BEGIN;")).await;
     let mut stop = command(Some("d"), "STOP;");
     stop.expected_transaction_position = Some(0);
-    let refused = session.command(stop).await;
-    assert_eq!(refused.disposition, CommandDisposition::RequestFailed);
-    assert_eq!(refused.transaction.unwrap().accepted_operations, 0);
+    let refused_outcome = session.command(stop).await;
+    assert_eq!(
+        refused_outcome.disposition,
+        CommandDisposition::RequestFailed
+    );
+    assert_eq!(refused_outcome.transaction.unwrap().accepted_operations, 0);
 }
 
 #[tokio::test]
@@ -328,7 +336,7 @@ async fn show_create_uses_session_version() {
     let node = node.with_relay().await;
     node.execute(Some("d"), &["CREATE PARAMETRIZER b SCHEMA s TTL 10m;"])
         .await;
-    for (index, shown) in [
+    for (index, statement) in [
         "CREATE BRANCH b SCHEMA s TTL 10m;",
         "CREATE PARAMETRIZER b SCHEMA s TTL 10m;",
     ]
@@ -336,9 +344,9 @@ async fn show_create_uses_session_version() {
     .enumerate()
     {
         let mut session = Session::open_ready(&node.address(index)).await;
-        let (head, _) = shown.split_once(" SCHEMA").unwrap();
+        let (head, _) = statement.split_once(" SCHEMA").unwrap();
         let show = command(Some("d"), &format!("SHOW {head};"));
-        assert_eq!(session.command(show).await.message, shown);
+        assert_eq!(session.command(show).await.message, statement);
     }
 }
 
@@ -405,10 +413,10 @@ async fn download_redirects_to_holder() {
     assert!(completed(&session.command(backup).await.disposition));
     node.post("holder", json!({"node": "node-2"})).await;
     let (parts, _) = download(&node.address(0), &reference).await;
-    let [BackupDownloadPart::BackupArchiveHolder(named)] = parts.as_slice() else {
+    let [BackupDownloadPart::BackupArchiveHolder(holder)] = parts.as_slice() else {
         panic!("{parts:?}")
     };
-    assert_eq!(named.holder.node, "node-2");
+    assert_eq!(holder.holder.node, "node-2");
     let (parts, _) = download(&node.address(1), &reference).await;
     assert_eq!(
         parts.last(),
@@ -422,7 +430,7 @@ async fn download_redirects_to_holder() {
 }
 
 /// The answer to SHOW RELAY r MATERIALIZED STATE with these clauses.
-async fn shown(session: &mut Session, clauses: &str) -> (String, StateInspectionResult) {
+async fn show_state(session: &mut Session, clauses: &str) -> (String, StateInspectionResult) {
     let show = format!("SHOW RELAY r MATERIALIZED STATE {clauses};");
     let outcome = session.command(command(Some("d"), &show)).await;
     (outcome.message, outcome.state.unwrap().result)
@@ -449,7 +457,7 @@ async fn materialized_state_is_paged() {
     ];
     node.execute(Some("d"), &statements).await;
     let mut session = Session::open_ready(&node.address(0)).await;
-    let (_, empty) = shown(&mut session, "").await;
+    let (_, empty) = show_state(&mut session, "").await;
     assert_eq!(page(empty).counts.rows, 0);
     let row = |desk: &str, amount: i64| {
         json!({
@@ -465,7 +473,7 @@ async fn materialized_state_is_paged() {
         json!({"domain": "d", "relay": "r", "rows": rows}),
     )
     .await;
-    let (text, all) = shown(&mut session, "").await;
+    let (text, all) = show_state(&mut session, "").await;
     let fx = concat!(
         r#"{"branch":{"desk":"fx"},"#,
         r#""fields":{"desk":"fx","amount":12,"held":"1h 30m","code":"<masked>"}}"#
@@ -481,13 +489,13 @@ async fn materialized_state_is_paged() {
     assert_eq!(section.watermarks.as_ref().unwrap().low, 4);
 
     let key = "FOR BRANCH KEY { desk = 'fx' } FORMAT JSON";
-    let (json, single) = shown(&mut session, key).await;
+    let (json, single) = show_state(&mut session, key).await;
     assert_eq!(page(single).counts.rows, 1);
     assert!(json.contains(r#""outcome":"page""#), "{json}");
-    let (_, first) = shown(&mut session, "LIMIT 1").await;
+    let (_, first) = show_state(&mut session, "LIMIT 1").await;
     let token = page(first).continuation.unwrap();
     let rest = format!("LIMIT 1 AFTER '{token}'");
-    let (_, last) = shown(&mut session, &rest).await;
+    let (_, last) = show_state(&mut session, &rest).await;
     assert_eq!(page(last).continuation, None);
     node.post(
         "publish",
@@ -503,9 +511,9 @@ async fn materialized_state_is_paged() {
         ),
         ("LIMIT 10001", StateInspectionRejection::InvalidLimit),
     ] {
-        let (_, refused) = shown(&mut session, clauses).await;
+        let (_, refused_result) = show_state(&mut session, clauses).await;
         assert_eq!(
-            refused,
+            refused_result,
             StateInspectionResult::StateInspectionRefused(StateInspectionRefused { reason })
         );
     }
@@ -525,11 +533,14 @@ async fn nxsm_refuses_newer_types() {
         .await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let schema = "CREATE SCHEMA t (held VEC<DURATION>);";
-    let refused = session.command(command(Some("d"), schema)).await;
-    assert_eq!(refused.disposition, CommandDisposition::RequestFailed);
+    let refused_outcome = session.command(command(Some("d"), schema)).await;
+    assert_eq!(
+        refused_outcome.disposition,
+        CommandDisposition::RequestFailed
+    );
     assert!(
-        refused.diagnostics[0].message.contains("nxel"),
+        refused_outcome.diagnostics[0].message.contains("nxel"),
         "{}",
-        refused.message
+        refused_outcome.message
     );
 }

@@ -23,16 +23,16 @@ fn domain_requires_start_version_and_status() {
     };
     let domains = vec![domain];
     let body = ServerBody::DomainsObserved(DomainsObserved { domains });
-    let good = encode_server(&ServerMessage { body }).unwrap();
-    let domain = only_domain(&good);
-    let version = slot(&good, domain, 12).expect("the last field");
-    assert_eq!(good[version..version + 8], 0x0102u64.to_le_bytes());
-    let back = i32::from_le_bytes(good[domain..domain + 4].try_into().unwrap());
-    let vtable = usize::try_from(domain as i64 - i64::from(back)).unwrap();
+    let valid_frame = encode_server(&ServerMessage { body }).unwrap();
+    let domain = only_domain(&valid_frame);
+    let version = slot(&valid_frame, domain, 12).expect("the last field");
+    assert_eq!(valid_frame[version..version + 8], 0x0102u64.to_le_bytes());
+    let vtable_offset = i32::from_le_bytes(valid_frame[domain..domain + 4].try_into().unwrap());
+    let vtable = usize::try_from(domain as i64 - i64::from(vtable_offset)).unwrap();
     for field in [6, 12] {
-        let mut absent = good.clone();
+        let mut absent = valid_frame.clone();
         absent[vtable + field..vtable + field + 2].fill(0);
-        let refused = decode_server(&Frame::copy_from(&absent)).unwrap_err();
-        assert_eq!(refused.rule(), "F-4");
+        let violation = decode_server(&Frame::copy_from(&absent)).unwrap_err();
+        assert_eq!(violation.rule(), "F-4");
     }
 }

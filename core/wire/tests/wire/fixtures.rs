@@ -234,7 +234,7 @@ fn outcomes() -> Vec<(&'static str, Message)> {
             already_existed: true,
         }))
     };
-    let failed = CommandOutcome {
+    let failure = CommandOutcome {
         origin: OutcomeOrigin::Recovered,
         message: "expected a name".into(),
         diagnostics: vec![
@@ -256,7 +256,7 @@ fn outcomes() -> Vec<(&'static str, Message)> {
         ),
         (
             "command_failed",
-            reply(1, ReplyBody::CommandOutcome(failed)),
+            reply(1, ReplyBody::CommandOutcome(failure)),
         ),
         (
             "command_redirected",
@@ -410,7 +410,7 @@ fn events() -> Vec<(&'static str, Message)> {
             leadership,
         }))
     };
-    let ending = |reason| server(ServerBody::SessionEnding(SessionEnding { reason }));
+    let ending_message = |reason| server(ServerBody::SessionEnding(SessionEnding { reason }));
     vec![
         (
             "notice",
@@ -474,11 +474,11 @@ fn events() -> Vec<(&'static str, Message)> {
         ),
         (
             "shutting_down",
-            ending(SessionEndReason::ServerShuttingDown),
+            ending_message(SessionEndReason::ServerShuttingDown),
         ),
         (
             "protocol_violated",
-            ending(SessionEndReason::ProtocolViolated(ProtocolViolated {
+            ending_message(SessionEndReason::ProtocolViolated(ProtocolViolated {
                 message: "zero identity".into(),
             })),
         ),
@@ -603,19 +603,20 @@ fn streams() -> Vec<(&'static str, &'static str, &'static str, Message)> {
 #[test]
 fn decodes_flatc_frames() {
     let session = [outcomes(), replies(), events()].concat();
-    let named = |directory, root, cases: Vec<(&'static str, Message)>| {
+    let to_fixtures = |directory, root, cases: Vec<(&'static str, Message)>| {
         cases
             .into_iter()
             .map(move |(name, message)| (directory, root, name, message))
     };
-    let mut seen = BTreeSet::from(["server_message/rows".to_owned()]);
-    for (directory, root, name, expected) in named("client_message", "ClientMessage", requests())
-        .chain(named("server_message", "ServerMessage", session))
-        .chain(streams())
+    let mut seen_names = BTreeSet::from(["server_message/rows".to_owned()]);
+    for (directory, root, name, expected) in
+        to_fixtures("client_message", "ClientMessage", requests())
+            .chain(to_fixtures("server_message", "ServerMessage", session))
+            .chain(streams())
     {
         let read = Message::decode(root, &frame(directory, name));
         assert_eq!(read, Ok(expected), "{directory}/{name}");
-        seen.insert(format!("{directory}/{name}"));
+        seen_names.insert(format!("{directory}/{name}"));
     }
     let mut present = BTreeSet::new();
     for directory in std::fs::read_dir(path()).unwrap() {
@@ -629,7 +630,7 @@ fn decodes_flatc_frames() {
             present.insert(name.replace('\\', "/"));
         }
     }
-    assert_eq!(present, seen, "every fixture is read by this test");
+    assert_eq!(present, seen_names, "every fixture is read by this test");
 }
 
 // rule: F-2, F-4, F-10

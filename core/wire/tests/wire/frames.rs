@@ -116,7 +116,7 @@ fn string(b: &mut FlatBufferBuilder, text: &str) -> Offset {
     WIPOffset::new(b.create_string(text).value())
 }
 
-fn finished(mut b: FlatBufferBuilder, root: Offset) -> Vec<u8> {
+fn finish_frame(mut b: FlatBufferBuilder, root: Offset) -> Vec<u8> {
     b.finish(root, Some("NXSM"));
     b.finished_data().to_vec()
 }
@@ -149,15 +149,15 @@ fn nested_field_type(lists: usize) -> Vec<u8> {
         &[(10, 0)],
         &[(4, handle), (6, name), (8, name), (12, schema)],
     );
-    let none = vector(b, &[]);
-    let outcome = table(b, &[(4, 1)], &[(6, opened), (8, name), (10, none)]);
+    let empty_vector = vector(b, &[]);
+    let outcome = table(b, &[(4, 1)], &[(6, opened), (8, name), (10, empty_vector)]);
     let start = b.start_table();
     b.push_slot_always(4, 1u64);
     b.push_slot_always(8, outcome);
     b.push_slot_always(6, 7u8);
     let reply = b.end_table(start);
     let root = table(b, &[(4, 1)], &[(6, reply)]);
-    finished(std::mem::take(b), root)
+    finish_frame(std::mem::take(b), root)
 }
 
 // rule: F-3, F-6
@@ -172,8 +172,8 @@ fn nesting_depth_limit() {
     assert!(text.contains("depth limit"), "{text}");
 
     assert!(encode_server(&message).is_ok());
-    let deeper = deepen(message);
-    assert_eq!(encode_server(&deeper), Err(EncodeError::TooDeep));
+    let nested_message = deepen(message);
+    assert_eq!(encode_server(&nested_message), Err(EncodeError::TooDeep));
 }
 
 /// The same message with one list more around its field's type.
@@ -209,7 +209,7 @@ fn table_count_limit() {
     let handle = handle(b);
     let body = table(b, &[], &[(4, handle), (6, batch)]);
     let root = table(b, &[(4, 7)], &[(6, body)]);
-    let (rule, text) = refusal(&finished(std::mem::take(b), root));
+    let (rule, text) = refusal(&finish_frame(std::mem::take(b), root));
     assert_eq!(rule, "F-3");
     assert!(text.contains("Too many tables"), "{text}");
 }
@@ -223,12 +223,12 @@ fn apparent_size_limit() {
         let text = string(b, &"x".repeat(1000));
         let diagnostic = table(b, &[], &[(4, text)]);
         let diagnostics = vector(b, &vec![diagnostic; repeats]);
-        let failed = table(b, &[], &[]);
+        let failure = table(b, &[], &[]);
         let message = string(b, "");
         let outcome = table(
             b,
             &[(4, 3)],
-            &[(6, failed), (8, message), (10, diagnostics)],
+            &[(6, failure), (8, message), (10, diagnostics)],
         );
         let start = b.start_table();
         b.push_slot_always(4, 1u64);
@@ -236,7 +236,7 @@ fn apparent_size_limit() {
         b.push_slot_always(6, 2u8);
         let reply = b.end_table(start);
         let root = table(b, &[(4, 1)], &[(6, reply)]);
-        finished(std::mem::take(b), root)
+        finish_frame(std::mem::take(b), root)
     };
     assert!(decode_server(&Frame::copy_from(&suggestions(5))).is_ok());
     let (rule, text) = refusal(&suggestions(20));
@@ -248,9 +248,9 @@ fn apparent_size_limit() {
 #[test]
 fn rejects_out_of_bounds_offset() {
     let bytes = encode_server(&notice("hello".into())).unwrap();
-    let mut changed = bytes.clone();
-    changed[0..4].copy_from_slice(&u32::MAX.to_le_bytes());
-    assert_eq!(refusal(&changed).0, "F-3");
+    let mut corrupt_frame = bytes.clone();
+    corrupt_frame[0..4].copy_from_slice(&u32::MAX.to_le_bytes());
+    assert_eq!(refusal(&corrupt_frame).0, "F-3");
     // Only padding follows the string.
     let end = bytes.windows(6).position(|w| w == b"hello\0").unwrap() + 6;
     for len in 8..end {
@@ -277,14 +277,17 @@ fn text_that_is_not_utf8_is_refused() {
 #[test]
 fn encoder_enforces_frame_limit() {
     let limit = EncodeError::TooLarge { limit: FRAME_LIMIT };
-    let fits = submit(Bytes::from(vec![0; FRAME_LIMIT - 256]));
-    let frame = encode_client(&fits).unwrap();
+    let largest_message = submit(Bytes::from(vec![0; FRAME_LIMIT - 256]));
+    let frame = encode_client(&largest_message).unwrap();
     assert!(frame.len() <= FRAME_LIMIT);
-    assert_eq!(decode_client(&Frame::copy_from(&frame)), Ok(fits));
-    let above = submit(Bytes::from(vec![0; FRAME_LIMIT - 16]));
-    assert_eq!(encode_client(&above), Err(limit.clone()));
-    let above = submit(Bytes::from(vec![0; 3 * FRAME_LIMIT]));
-    assert_eq!(encode_client(&above), Err(limit.clone()));
+    assert_eq!(
+        decode_client(&Frame::copy_from(&frame)),
+        Ok(largest_message)
+    );
+    let oversized_message = submit(Bytes::from(vec![0; FRAME_LIMIT - 16]));
+    assert_eq!(encode_client(&oversized_message), Err(limit.clone()));
+    let oversized_message = submit(Bytes::from(vec![0; 3 * FRAME_LIMIT]));
+    assert_eq!(encode_client(&oversized_message), Err(limit.clone()));
     assert_eq!(
         encode_server(&notice("x".repeat(FRAME_LIMIT))),
         Err(limit.clone())
@@ -364,10 +367,11 @@ fn copied_frame_is_aligned() {
     assert_eq!(&frame[..], b"one two");
     assert_eq!(frame.as_ptr() as usize % 64, 0);
     assert_eq!(frame.to_bytes().as_ptr(), frame.as_ptr());
-    for aligned in [0, 1, 7, 63, 64, 200] {
-        let frame = Frame::from_chunks_aligned_at(256, aligned, std::iter::once(&[7; 256][..]));
+    for aligned_offset in [0, 1, 7, 63, 64, 200] {
+        let frame =
+            Frame::from_chunks_aligned_at(256, aligned_offset, std::iter::once(&[7; 256][..]));
         assert_eq!(&frame[..], [7; 256]);
-        assert_eq!((frame.as_ptr() as usize + aligned) % 64, 0);
+        assert_eq!((frame.as_ptr() as usize + aligned_offset) % 64, 0);
     }
     assert_eq!(Frame::copy_from(b"").len(), 0);
 }

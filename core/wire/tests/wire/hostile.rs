@@ -129,9 +129,9 @@ fn row_bit_flips_never_panic() {
     assert!(frame.check(Arc::new(schema())).is_ok());
     for at in 0..bytes.len() {
         for bit in 0..8 {
-            let mut changed = bytes.clone();
-            changed[at] ^= 1 << bit;
-            read(&changed);
+            let mut mutated_frame = bytes.clone();
+            mutated_frame[at] ^= 1 << bit;
+            read(&mutated_frame);
         }
     }
 }
@@ -141,44 +141,54 @@ fn row_bit_flips_never_panic() {
 #[test]
 fn fast_path_matches_generic_decoder() {
     let frames = std::env::var("NERVIX_FRAMES").map_or(30_000, |number| number.parse().unwrap());
-    let (whole, schema) = (rows(), Arc::new(schema()));
+    let (valid_frame, schema) = (rows(), Arc::new(schema()));
     let mut random = 88_172_645_463_325_252_u64;
-    let mut next = |below: usize| {
+    let mut next = |bound: usize| {
         random ^= random << 13;
         random ^= random >> 7;
         random ^= random << 17;
-        (random >> 16) as usize % below
+        (random >> 16) as usize % bound
     };
     let mut accepted = 0;
     for _ in 0..frames {
-        let mut changed = whole.clone();
+        let mut mutated_frame = valid_frame.clone();
         for _ in 0..=next(3) {
-            let at = next(changed.len());
+            let at = next(mutated_frame.len());
             // Small values are plausible offsets, tags and lengths.
-            changed[at] = [next(24), next(256), changed[next(whole.len())] as usize][next(3)] as u8;
+            mutated_frame[at] = [
+                next(24),
+                next(256),
+                mutated_frame[next(valid_frame.len())] as usize,
+            ][next(3)] as u8;
         }
-        let frame = Frame::copy_from(&changed).in_dialect(newest());
+        let frame = Frame::copy_from(&mutated_frame).in_dialect(newest());
         let Ok(ServerMessage {
             body: ServerBody::SubscriptionRows(rows),
         }) = decode_server(&frame)
         else {
             continue;
         };
-        let slow = rows.to_values();
-        if let Ok(quick) = rows.check(Arc::clone(&schema)) {
+        let generic_rows = rows.to_values();
+        if let Ok(checked_rows) = rows.check(Arc::clone(&schema)) {
             accepted += 1;
-            let slow = slow.expect("generic decoding failed").batch.rows;
-            let quick: Vec<_> = (0..quick.row_count())
+            let generic_rows = generic_rows.expect("generic decoding failed").batch.rows;
+            let checked_rows: Vec<_> = (0..checked_rows.row_count())
                 .map(|row| Row {
                     cells: (0..schema.fields.len())
                         .map(|column| Cell {
-                            value: quick.cell(Part::Rows, row, column).unwrap().to_value(),
+                            value: checked_rows
+                                .cell(Part::Rows, row, column)
+                                .unwrap()
+                                .to_value(),
                         })
                         .collect(),
                 })
                 .collect();
             // As text, since a NaN is not equal to itself.
-            assert!(quick == slow || format!("{quick:?}") == format!("{slow:?}"));
+            assert!(
+                checked_rows == generic_rows
+                    || format!("{checked_rows:?}") == format!("{generic_rows:?}")
+            );
         }
     }
     assert!(accepted > frames / 20, "only {accepted} frames were read");
@@ -196,29 +206,29 @@ fn doubled(lists: usize) -> Vec<u8> {
     let number = |bytes: &[u8], at: usize| {
         u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
     };
-    let mut changed = 0;
+    let mut patch_count = 0;
     for at in (0..bytes.len() - 12).step_by(4) {
         let [first, second] = [4, 8].map(|entry| at + entry + number(&bytes, at + entry));
         // Both elements lie behind their vector.
         if number(&bytes, at) == 2 && first.max(second) < bytes.len() && first.min(second) > at + 8
         {
-            let same = u32::try_from(first - at - 8).unwrap();
-            bytes[at + 8..at + 12].copy_from_slice(&same.to_le_bytes());
-            changed += 1;
+            let shared_offset = u32::try_from(first - at - 8).unwrap();
+            bytes[at + 8..at + 12].copy_from_slice(&shared_offset.to_le_bytes());
+            patch_count += 1;
         }
     }
-    assert_eq!(changed, lists);
+    assert_eq!(patch_count, lists);
     bytes
 }
 
 // rule: F-3
 #[test]
 fn aliased_lists_are_rejected_early() {
-    let refused = |lists| {
+    let violation_for = |lists| {
         let frame = Frame::copy_from(&doubled(lists)).in_dialect(newest());
         decode_server(&frame).unwrap_err().rule()
     };
-    assert_eq!(refused(28), "F-3");
+    assert_eq!(violation_for(28), "F-3");
 }
 
 /// Any sample of any root.

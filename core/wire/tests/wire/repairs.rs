@@ -42,10 +42,10 @@ pub(crate) fn transaction_status(mut v: TransactionStatus) -> TransactionStatus 
 
 pub(crate) fn backup_cut(v: BackupCut) -> BackupCut {
     if v.kind == BackupCutKind::Quiesced {
-        let engaged = v.engaged_at.unwrap_or(-1);
+        let engaged_at = v.engaged_at.unwrap_or(-1);
         return BackupCut {
-            engaged_at: Some(engaged),
-            released_at: Some(v.released_at.unwrap_or(engaged).max(engaged)),
+            engaged_at: Some(engaged_at),
+            released_at: Some(v.released_at.unwrap_or(engaged_at).max(engaged_at)),
             ..v
         };
     }

@@ -146,37 +146,57 @@ fn branch_key_must_match_schema() {
 #[test]
 fn rows_and_keys_have_a_cell_for_each_field() {
     let one = [field("a", scalar(ScalarType::U8))];
-    let both = branched(&one, &one);
+    let branched_schema = branched(&one, &one);
     let key = [u8_cell(2)];
-    let good = vec![u8_cell(1)];
-    for bad in [vec![], vec![u8_cell(1), u8_cell(1)]] {
-        assert!(refusal(&schema(&one), None, &[good.clone(), bad.clone()]).contains("a row has"));
-        assert!(refusal(&both, Some(&bad), from_ref(&good)).contains("the branch key has"));
+    let valid_cells = vec![u8_cell(1)];
+    for invalid_cells in [vec![], vec![u8_cell(1), u8_cell(1)]] {
+        assert!(refusal(
+            &schema(&one),
+            None,
+            &[valid_cells.clone(), invalid_cells.clone()]
+        )
+        .contains("a row has"));
+        assert!(refusal(
+            &branched_schema,
+            Some(&invalid_cells),
+            from_ref(&valid_cells)
+        )
+        .contains("the branch key has"));
     }
-    assert!(check(&both, Some(&key), &[good.clone(), good]).is_ok());
+    assert!(check(
+        &branched_schema,
+        Some(&key),
+        &[valid_cells.clone(), valid_cells]
+    )
+    .is_ok());
 }
 
 // rule
 #[test]
 fn exactly_sensitive_fields_are_redacted() {
-    let plain = [field("a", scalar(ScalarType::U8))];
-    let hidden = [nullable(sensitive(field("a", scalar(ScalarType::U8))))];
+    let plain_fields = [field("a", scalar(ScalarType::U8))];
+    let sensitive_fields = [nullable(sensitive(field("a", scalar(ScalarType::U8))))];
     let redacted = vec![CellValue::RedactedCell];
-    let rows = check(&schema(&hidden), None, from_ref(&redacted)).unwrap();
+    let rows = check(&schema(&sensitive_fields), None, from_ref(&redacted)).unwrap();
     assert_eq!(rows.cell(Part::Rows, 0, 0), Some(CellRef::Redacted));
     assert!(refusal(
-        &schema(&hidden),
+        &schema(&sensitive_fields),
         None,
         &[redacted.clone(), vec![u8_cell(1)]]
     )
     .contains("not redacted"));
-    assert!(refusal(&schema(&hidden), None, &[vec![CellValue::NullCell]]).contains("not redacted"));
-    assert!(refusal(&schema(&plain), None, from_ref(&redacted)).contains("not sensitive"));
+    assert!(refusal(
+        &schema(&sensitive_fields),
+        None,
+        &[vec![CellValue::NullCell]]
+    )
+    .contains("not redacted"));
+    assert!(refusal(&schema(&plain_fields), None, from_ref(&redacted)).contains("not sensitive"));
 
-    let key = branched(&[], &hidden);
+    let key = branched(&[], &sensitive_fields);
     assert!(check(&key, Some(&redacted), &[vec![]]).is_ok());
     assert!(refusal(&key, Some(&[u8_cell(1)]), &[vec![]]).contains("not redacted"));
-    let key = branched(&[], &plain);
+    let key = branched(&[], &plain_fields);
     assert!(refusal(&key, Some(&redacted), &[vec![]]).contains("not sensitive"));
 }
 
@@ -246,20 +266,23 @@ fn scalars() -> Vec<(ScalarType, CellValue)> {
 // rule
 #[test]
 fn cell_type_must_match_field() {
-    for (wanted, _) in scalars() {
-        for (found, value) in scalars() {
+    for (expected_type, _) in scalars() {
+        for (actual_type, value) in scalars() {
             for shape in [0, 1, 2] {
                 let (field_type, cell) = match shape {
-                    0 => (scalar(wanted), value.clone()),
-                    1 => (list(scalar(wanted)), list_cell(vec![value.clone()])),
-                    _ => (fixed(scalar(wanted), 1), list_cell(vec![value.clone()])),
+                    0 => (scalar(expected_type), value.clone()),
+                    1 => (list(scalar(expected_type)), list_cell(vec![value.clone()])),
+                    _ => (
+                        fixed(scalar(expected_type), 1),
+                        list_cell(vec![value.clone()]),
+                    ),
                 };
                 let schema = schema(&[nullable(field("a", field_type))]);
                 let checked = check(&schema, None, &[vec![cell.clone()]]);
                 assert_eq!(
                     checked.is_ok(),
-                    wanted == found,
-                    "{wanted:?} {found:?} {shape}"
+                    expected_type == actual_type,
+                    "{expected_type:?} {actual_type:?} {shape}"
                 );
                 if let Ok(rows) = checked {
                     let read = rows.cell(Part::Rows, 0, 0).unwrap();
@@ -267,7 +290,7 @@ fn cell_type_must_match_field() {
                 }
             }
         }
-        let scalar_schema = schema(&[field("a", scalar(wanted))]);
+        let scalar_schema = schema(&[field("a", scalar(expected_type))]);
         assert!(refusal(&scalar_schema, None, &[vec![list_cell(vec![])]]).contains("ListCell"));
     }
     let list_schema = schema(&[field("a", list(scalar(ScalarType::U8)))]);
@@ -311,9 +334,9 @@ fn with_cell_tag(bytes: &[u8], tag: u8) -> Vec<u8> {
     let batch = at(at(follow(bytes, 0), 6), 6);
     let row = follow(bytes, at(batch, 6) + 4);
     let cell = follow(bytes, at(row, 4) + 4);
-    let mut changed = bytes.to_vec();
-    changed[slot(bytes, cell, 4).unwrap()] = tag;
-    changed
+    let mut mutated_frame = bytes.to_vec();
+    mutated_frame[slot(bytes, cell, 4).unwrap()] = tag;
+    mutated_frame
 }
 
 // rule: F-4, R-2
@@ -333,9 +356,9 @@ fn unknown_cell_tag_is_rejected() {
 fn float_value_is_required() {
     // A U8Cell that is zero holds nothing, and reads as an F32Cell without its value.
     let bytes = encode_rows(&handle(), &newest(), None, &[vec![u8_cell(0)]]).unwrap();
-    for (tag, wanted) in [(11, ScalarType::F32), (12, ScalarType::F64)] {
+    for (tag, expected_type) in [(11, ScalarType::F32), (12, ScalarType::F64)] {
         let rows = decode_rows_frame(&with_cell_tag(&bytes, tag));
-        let schema = schema(&[field("a", scalar(wanted))]);
+        let schema = schema(&[field("a", scalar(expected_type))]);
         assert_eq!(rows.check(Arc::new(schema)).unwrap_err().rule(), "F-4");
     }
 }
@@ -424,22 +447,27 @@ fn empty_batch_is_rejected() {
 // rule: F-6
 #[test]
 fn rows_respect_frame_limits() {
-    let long = "x".repeat(nervix_wire::FRAME_LIMIT);
+    let long_text = "x".repeat(nervix_wire::FRAME_LIMIT);
     assert_eq!(
-        encode_rows(&handle(), &newest(), None, &[vec![string_cell(&long)]]),
+        encode_rows(&handle(), &newest(), None, &[vec![string_cell(&long_text)]]),
         Err(EncodeError::TooLarge {
             limit: nervix_wire::FRAME_LIMIT
         })
     );
-    let mut deep = list_cell(vec![]);
+    let mut nested_cell = list_cell(vec![]);
     // ServerMessage, SubscriptionRows, RowBatch, Row, Cell and the value are 6 deep.
     for _ in 0..(nervix_wire::DEPTH_LIMIT - 6) / 2 {
-        deep = list_cell(vec![deep]);
+        nested_cell = list_cell(vec![nested_cell]);
     }
-    let bytes = encode_rows(&handle(), &newest(), None, &[vec![deep.clone()]]).unwrap();
+    let bytes = encode_rows(&handle(), &newest(), None, &[vec![nested_cell.clone()]]).unwrap();
     assert!(decode_rows_frame(&bytes).to_values().is_ok());
     assert_eq!(
-        encode_rows(&handle(), &newest(), None, &[vec![list_cell(vec![deep])]]),
+        encode_rows(
+            &handle(),
+            &newest(),
+            None,
+            &[vec![list_cell(vec![nested_cell])]]
+        ),
         Err(EncodeError::TooDeep)
     );
 }
@@ -614,8 +642,8 @@ proptest! {
         for column in 0..fields.len() {
             let read: Vec<_> = checked.column(Part::Rows, column).unwrap()
                 .map(|cell| exact(&cell.to_value())).collect();
-            let sent: Vec<_> = rows.iter().map(|row| exact(&row[column])).collect();
-            prop_assert_eq!(read, sent);
+            let sent_cells: Vec<_> = rows.iter().map(|row| exact(&row[column])).collect();
+            prop_assert_eq!(read, sent_cells);
         }
         for (column, value) in key.iter().flatten().enumerate() {
             let read = checked.cell(Part::BranchKey, 0, column).unwrap().to_value();

@@ -198,7 +198,7 @@ impl Sample for RowsFrame {
 
 macro_rules! types {
     ($(
-        $(#[$about:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* }
+        $(#[$attribute:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* }
         $(+ { $($later:tt)* })? $([$($listed:tt)*])*
     )*) => {
         $($kind! { $name $(where $check)? { $($body)* } $(+ { $($later)* })? $([$($listed)*])* })*

@@ -40,13 +40,13 @@ fn push_all(
     reassembler: &mut Reassembler,
     parts: &[Vec<u8>],
 ) -> Result<Option<ServerMessage>, Violation> {
-    let mut whole = None;
+    let mut reassembled_reply = None;
     for frame in parts {
-        assert_eq!(whole, None, "a reply before its last part");
+        assert_eq!(reassembled_reply, None, "a reply before its last part");
         let (request_id, part) = decode_part(frame);
-        whole = reassembler.push(request_id, &part)?;
+        reassembled_reply = reassembler.push(request_id, &part)?;
     }
-    Ok(whole)
+    Ok(reassembled_reply)
 }
 
 fn part(total_bytes: u64, offset: u64, chunk: &'static [u8]) -> TransferPart {
@@ -57,7 +57,7 @@ fn part(total_bytes: u64, offset: u64, chunk: &'static [u8]) -> TransferPart {
     }
 }
 
-fn refused(result: Result<Option<ServerMessage>, Violation>) -> String {
+fn violation_message(result: Result<Option<ServerMessage>, Violation>) -> String {
     let violation = result.unwrap_err();
     assert_eq!(violation.rule(), "F-7");
     violation.message().to_owned()
@@ -71,11 +71,11 @@ fn large_reply_is_split() {
         encode_server_reply_parts(&message, &nervix_wire::Dialect::default(), usize::MAX).unwrap();
     assert_eq!(parts.len(), 4);
     assert!(parts.iter().all(|part| part.len() <= FRAME_LIMIT));
-    let whole = push_all(
+    let reassembled_reply = push_all(
         &mut Reassembler::new(9, nervix_wire::Dialect::default()),
         &parts,
     );
-    assert_eq!(whole, Ok(Some(message)));
+    assert_eq!(reassembled_reply, Ok(Some(message)));
 }
 
 proptest! {
@@ -92,9 +92,9 @@ proptest! {
         let parts = encode_server_reply_parts(
             &message, &nervix_wire::Dialect::default(), part_bytes
         ).unwrap();
-        let joined =
+        let joined_message =
             push_all(&mut Reassembler::new(9, nervix_wire::Dialect::default()), &parts).unwrap();
-        prop_assert_eq!(joined, Some(message));
+        prop_assert_eq!(joined_message, Some(message));
     }
 }
 
@@ -103,7 +103,7 @@ proptest! {
 fn rejects_part_of_other_request() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     reassembler.push(9, &part(10, 0, b"five!")).unwrap();
-    let message = refused(reassembler.push(8, &part(10, 5, b"five!")));
+    let message = violation_message(reassembler.push(8, &part(10, 5, b"five!")));
     assert_eq!(message, "a part names request 8, not 9");
 }
 
@@ -112,7 +112,9 @@ fn rejects_part_of_other_request() {
 fn rejects_part_with_wrong_total() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     reassembler.push(9, &part(10, 0, b"five!")).unwrap();
-    assert!(refused(reassembler.push(9, &part(11, 5, b"five!"))).contains("different totals"));
+    assert!(
+        violation_message(reassembler.push(9, &part(11, 5, b"five!"))).contains("different totals")
+    );
 }
 
 // rule: F-7
@@ -120,7 +122,9 @@ fn rejects_part_with_wrong_total() {
 fn transfer_size_limit() {
     let limit = TRANSFER_LIMIT as u64;
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
-    assert!(refused(reassembler.push(9, &part(limit + 1, 0, b"x"))).contains("transferred"));
+    assert!(
+        violation_message(reassembler.push(9, &part(limit + 1, 0, b"x"))).contains("transferred")
+    );
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     assert_eq!(reassembler.push(9, &part(limit, 0, b"x")), Ok(None));
     assert_eq!(reassembler.received(), 1);
@@ -132,10 +136,13 @@ fn parts_must_be_contiguous() {
     for offset in [0, 4, 6, u64::MAX] {
         let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
         reassembler.push(9, &part(10, 0, b"five!")).unwrap();
-        assert!(refused(reassembler.push(9, &part(10, offset, b"five!"))).contains("begins at"));
+        assert!(
+            violation_message(reassembler.push(9, &part(10, offset, b"five!")))
+                .contains("begins at")
+        );
     }
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
-    assert!(refused(reassembler.push(9, &part(10, 1, b"x"))).contains("begins at"));
+    assert!(violation_message(reassembler.push(9, &part(10, 1, b"x"))).contains("begins at"));
 }
 
 // rule: F-7
@@ -143,18 +150,18 @@ fn parts_must_be_contiguous() {
 fn empty_or_overlong_part_is_rejected() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     assert_eq!(
-        refused(reassembler.push(9, &part(10, 0, b""))),
+        violation_message(reassembler.push(9, &part(10, 0, b""))),
         "a part is empty"
     );
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     reassembler.push(9, &part(10, 0, b"five!")).unwrap();
-    assert!(refused(reassembler.push(9, &part(10, 5, b"six..."))).contains("exceed"));
+    assert!(violation_message(reassembler.push(9, &part(10, 5, b"six..."))).contains("exceed"));
 }
 
-fn joined(whole: Vec<u8>) -> Result<Option<ServerMessage>, Violation> {
+fn reassemble(payload: Vec<u8>) -> Result<Option<ServerMessage>, Violation> {
     let parts = split_reply(
         9,
-        &Bytes::from(whole),
+        &Bytes::from(payload),
         &nervix_wire::Dialect::default(),
         100,
     )
@@ -170,21 +177,24 @@ fn joined(whole: Vec<u8>) -> Result<Option<ServerMessage>, Violation> {
 fn reassembled_frame_is_verified() {
     let mut bytes = encode_server(&large_reply(9, 300)).unwrap();
     bytes[4] = b'?';
-    assert_eq!(joined(bytes.clone()).unwrap_err().rule(), "F-3");
+    assert_eq!(reassemble(bytes.clone()).unwrap_err().rule(), "F-3");
     bytes[4] = b'N';
     bytes[0..4].fill(0xff);
-    assert_eq!(joined(bytes).unwrap_err().rule(), "F-3");
+    assert_eq!(reassemble(bytes).unwrap_err().rule(), "F-3");
 }
 
 // rule: F-7
 #[test]
 fn reassembled_frame_must_be_matching_reply() {
     let bytes = encode_server(&large_reply(8, 300)).unwrap();
-    assert!(refused(joined(bytes)).contains("request 8, not 9"));
+    assert!(violation_message(reassemble(bytes)).contains("request 8, not 9"));
 
     let inner = reply(9, ReplyBody::TransferPart(part(1, 0, b"x")));
     let bytes = encode_server(&inner).unwrap();
-    assert_eq!(refused(joined(bytes)), "the joined reply is itself a part");
+    assert_eq!(
+        violation_message(reassemble(bytes)),
+        "the joined reply is itself a part"
+    );
 
     let notice = ServerMessage {
         body: ServerBody::ServerNotice(ServerNotice {
@@ -195,7 +205,10 @@ fn reassembled_frame_must_be_matching_reply() {
         }),
     };
     let bytes = encode_server(&notice).unwrap();
-    assert_eq!(refused(joined(bytes)), "the joined frame is not a reply");
+    assert_eq!(
+        violation_message(reassemble(bytes)),
+        "the joined frame is not a reply"
+    );
 }
 
 // rule: F-7

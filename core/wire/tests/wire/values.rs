@@ -41,23 +41,26 @@ fn all_samples_round_trip() {
 #[test]
 fn constraint_violations_are_rejected() {
     for (root, _) in &SCHEMA.roots {
-        let mut tried: HashSet<Defect> = HashSet::new();
+        let mut tested_defects: HashSet<Defect> = HashSet::new();
         for message in Message::samples(root) {
             let bytes = message.encode().unwrap();
             for mutation in mutations(&bytes, root) {
-                if !tried.insert(mutation.defect.clone()) {
+                if !tested_defects.insert(mutation.defect.clone()) {
                     continue;
                 }
-                let changed = Frame::copy_from(&mutation.apply(&bytes));
-                let refused = Message::decode(root, &changed);
+                let mutated_frame = Frame::copy_from(&mutation.apply(&bytes));
+                let decode_result = Message::decode(root, &mutated_frame);
                 assert!(
-                    refused.is_err(),
-                    "{root} with {:?} was read as {refused:?}",
+                    decode_result.is_err(),
+                    "{root} with {:?} was read as {decode_result:?}",
                     mutation.defect
                 );
             }
         }
-        let mut missed: Vec<Defect> = possible_defects(root).difference(&tried).cloned().collect();
+        let mut missed: Vec<Defect> = possible_defects(root)
+            .difference(&tested_defects)
+            .cloned()
+            .collect();
         missed.sort();
         assert_eq!(missed, [], "defects of {root} that no sample could have");
     }
@@ -75,26 +78,26 @@ fn violation_names_rule_and_field() {
         }),
     };
     let bytes = encode_server(&message).unwrap();
-    let refused = |defect: &str| {
+    let violation_for = |defect: &str| {
         let mutation = mutations(&bytes, "ServerMessage")
             .into_iter()
             .find(|mutation| mutation.defect.label == defect)
             .unwrap();
         decode_server(&Frame::copy_from(&mutation.apply(&bytes))).unwrap_err()
     };
-    let violation = refused("the value past its last");
+    let violation = violation_for("the value past its last");
     assert_eq!(violation.rule(), "F-4");
     assert_eq!(
         violation.to_string(),
         "ServerNotice.level has the undeclared value 3 (F-4)"
     );
-    let violation = refused("the member past its last");
+    let violation = violation_for("the member past its last");
     assert_eq!(
         violation.message(),
         "ServerMessage.body has the undeclared member 17"
     );
     assert_eq!(
-        refused("no member").message(),
+        violation_for("no member").message(),
         "ServerMessage.body holds nothing"
     );
 }

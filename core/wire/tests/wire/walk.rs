@@ -62,29 +62,29 @@ enum Change {
 
 impl Mutation {
     pub(crate) fn apply(&self, frame: &[u8]) -> Vec<u8> {
-        let mut changed = frame.to_vec();
+        let mut mutated_frame = frame.to_vec();
         match &self.change {
             Change::Put(at, bytes) => {
-                changed[*at..at + bytes.len()].copy_from_slice(bytes);
+                mutated_frame[*at..at + bytes.len()].copy_from_slice(bytes);
             }
             Change::Remove(table, slot) => {
                 // Tables share vtables, so this one gets its own, at the end of the frame.
                 let old = vtable(frame, *table);
-                changed.resize(frame.len().next_multiple_of(8), 0);
-                let new = changed.len();
-                changed.extend_from_slice(&frame[old..old + u16_at(frame, old)]);
-                changed[new + usize::from(*slot)..][..2].fill(0);
-                let back = i32::try_from(*table as i64 - new as i64).unwrap();
-                changed[*table..table + 4].copy_from_slice(&back.to_le_bytes());
+                mutated_frame.resize(frame.len().next_multiple_of(8), 0);
+                let new = mutated_frame.len();
+                mutated_frame.extend_from_slice(&frame[old..old + u16_at(frame, old)]);
+                mutated_frame[new + usize::from(*slot)..][..2].fill(0);
+                let vtable_offset = i32::try_from(*table as i64 - new as i64).unwrap();
+                mutated_frame[*table..table + 4].copy_from_slice(&vtable_offset.to_le_bytes());
             }
         }
-        changed
+        mutated_frame
     }
 }
 
 fn vtable(bytes: &[u8], table: usize) -> usize {
-    let back = i32::from_le_bytes(bytes[table..table + 4].try_into().unwrap());
-    usize::try_from(table as i64 - i64::from(back)).unwrap()
+    let vtable_offset = i32::from_le_bytes(bytes[table..table + 4].try_into().unwrap());
+    usize::try_from(table as i64 - i64::from(vtable_offset)).unwrap()
 }
 
 pub(crate) fn u16_at(bytes: &[u8], at: usize) -> usize {
@@ -119,18 +119,23 @@ pub(crate) fn find_layout(name: &str) -> &'static Table {
 
 /// Every mutation of a frame of the named root.
 pub(crate) fn mutations(bytes: &[u8], root: &str) -> Vec<Mutation> {
-    let mut found = Vec::new();
-    visit(bytes, find_layout(root), follow(bytes, 0), &mut found);
-    found
+    let mut all_mutations = Vec::new();
+    visit(
+        bytes,
+        find_layout(root),
+        follow(bytes, 0),
+        &mut all_mutations,
+    );
+    all_mutations
 }
 
-fn visit(bytes: &[u8], table: &'static Table, at: usize, found: &mut Vec<Mutation>) {
+fn visit(bytes: &[u8], table: &'static Table, at: usize, all_mutations: &mut Vec<Mutation>) {
     for field in &table.fields {
         let Some(offset) = slot(bytes, at, field.slot) else {
             continue;
         };
         let mut change = |label, change| {
-            found.push(Mutation {
+            all_mutations.push(Mutation {
                 defect: Defect {
                     table: table.name,
                     field: field.name,
@@ -179,14 +184,24 @@ fn visit(bytes: &[u8], table: &'static Table, at: usize, found: &mut Vec<Mutatio
                 change("no value", Change::Remove(at, field.slot + 2));
                 let value = slot(bytes, at, field.slot + 2).unwrap();
                 let member = members[usize::from(bytes[offset]) - 1];
-                visit(bytes, find_layout(member), follow(bytes, value), found);
+                visit(
+                    bytes,
+                    find_layout(member),
+                    follow(bytes, value),
+                    all_mutations,
+                );
             }
-            Kind::Table(name) => visit(bytes, find_layout(name), follow(bytes, offset), found),
+            Kind::Table(name) => visit(
+                bytes,
+                find_layout(name),
+                follow(bytes, offset),
+                all_mutations,
+            ),
             Kind::Tables(name) => {
                 let vector = follow(bytes, offset);
                 for entry in 1..=u32_at(bytes, vector) {
                     let element = follow(bytes, vector + 4 * entry);
-                    visit(bytes, find_layout(name), element, found);
+                    visit(bytes, find_layout(name), element, all_mutations);
                 }
             }
             Kind::Scalar(_) | Kind::Scalars | Kind::Leaf => {}
@@ -204,17 +219,17 @@ fn size(kind: &Kind) -> usize {
 /// Every defect that a frame of the named root can have, from the layout alone.
 pub(crate) fn possible_defects(root: &str) -> HashSet<Defect> {
     let mut defects = HashSet::new();
-    let mut seen = HashMap::new();
-    possible(find_layout(root), &mut seen, &mut defects);
+    let mut visited_tables = HashMap::new();
+    collect_defects(find_layout(root), &mut visited_tables, &mut defects);
     defects
 }
 
-fn possible(
+fn collect_defects(
     table: &'static Table,
-    seen: &mut HashMap<&'static str, ()>,
+    visited_tables: &mut HashMap<&'static str, ()>,
     defects: &mut HashSet<Defect>,
 ) {
-    if seen.insert(table.name, ()).is_some() {
+    if visited_tables.insert(table.name, ()).is_some() {
         return;
     }
     for field in &table.fields {
@@ -239,10 +254,12 @@ fn possible(
                     "no value",
                 ]);
                 for member in members {
-                    possible(find_layout(member), seen, defects);
+                    collect_defects(find_layout(member), visited_tables, defects);
                 }
             }
-            Kind::Table(name) | Kind::Tables(name) => possible(find_layout(name), seen, defects),
+            Kind::Table(name) | Kind::Tables(name) => {
+                collect_defects(find_layout(name), visited_tables, defects)
+            }
             Kind::Scalar(_) | Kind::Scalars | Kind::Leaf => {}
         }
         defects.extend(labels.into_iter().map(|label| Defect {

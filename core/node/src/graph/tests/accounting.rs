@@ -120,7 +120,7 @@ impl Tracker {
         let tag = self.run.submit_stream(self.producers[producer], &stream);
         self.batches.insert(tag, range);
         self.take();
-        let refused = [
+        let refusals = [
             "Busy",
             "Suspended",
             "Draining",
@@ -130,7 +130,7 @@ impl Tracker {
         let admitted = self
             .outcomes
             .get(&tag)
-            .is_none_or(|outcome| !refused.contains(&outcome.as_str()));
+            .is_none_or(|outcome| !refusals.contains(&outcome.as_str()));
         self.admitted.insert(tag, admitted);
     }
 
@@ -257,19 +257,19 @@ impl Tracker {
             // All outstanding deliveries have expired by now.
             self.open.clear();
             let consumer = self.run.consumer("e", "s", 1_000);
-            let mut any = false;
+            let mut has_received = false;
             loop {
                 self.run.park(consumer);
                 self.take();
                 let Some((_, received)) = self.open.pop() else {
                     break;
                 };
-                any = true;
+                has_received = true;
                 self.open.push((consumer, received));
                 self.settle(0, 0);
             }
             self.run.world.close_consumer(self.run.now, consumer);
-            if !any {
+            if !has_received {
                 return;
             }
         }

@@ -137,17 +137,17 @@ fn endpoints_start_in_running_domain() {
     let mut run = Run::new(&[SCHEMA, RELAY]);
     run.execute(&ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE));
     let producer = run.producer("i", "s", 4);
-    let early = run.submit(producer, "s", &ids(0..1));
-    run.assert_outcome(early, "Completed");
+    let early_submission = run.submit(producer, "s", &ids(0..1));
+    run.assert_outcome(early_submission, "Completed");
     run.execute(&emitter("ATTACHED", "PARALLEL MAX 4", BATCHES_OF_16));
     let consumer = run.consumer("e", "s", 4);
     // Earlier rows are not delivered.
     assert!(run.idle(consumer));
-    let late = run.submit(producer, "s", &ids(1..2));
+    let late_submission = run.submit(producer, "s", &ids(1..2));
     let received = run.delivery(consumer);
     assert_eq!(delivered_ids(&run, &received), [1]);
     run.ack(consumer, &received);
-    run.assert_outcome(late, "Completed");
+    run.assert_outcome(late_submission, "Completed");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn published_rows_reach_emitters_too() {
 
 /// The paced simulation: two ingestors feed a branched relay of CAPACITY 1 and an error relay.
 fn simulation() -> Run {
-    let reading = "reading_id STRING, sensor STRING, tick U64";
+    let reading_fields = "reading_id STRING, sensor STRING, tick U64";
     let ingestor = |name: &str, timestamp: &str, source: &str| {
         format!(
             "CREATE CLIENT PRODUCER INGESTOR {name} FROM SCHEMA reading MODE ACK PARALLEL MAX 8 \
@@ -221,9 +221,9 @@ fn simulation() -> Run {
         )
     };
     let statements = [
-        format!("CREATE SCHEMA reading ({reading}, occurred_at DATETIME, value I64)"),
+        format!("CREATE SCHEMA reading ({reading_fields}, occurred_at DATETIME, value I64)"),
         format!(
-            "CREATE SCHEMA observed_reading ({reading}, occurred_at DATETIME, admitted_at \
+            "CREATE SCHEMA observed_reading ({reading_fields}, occurred_at DATETIME, admitted_at \
              DATETIME, timestamp_source STRING, value I64)"
         ),
         "CREATE SCHEMA rejected_reading (reading_id STRING, occurred_at DATETIME, error_code \

@@ -22,8 +22,9 @@ fn clock(period: u64, skew: u64, rate: f64) -> PacedClock {
 
 fn ticks(run: &mut Run) -> Vec<DomainClockTicked> {
     run.gather();
-    let seen = std::mem::take(&mut run.seen);
-    seen.into_iter()
+    let effects = std::mem::take(&mut run.seen);
+    effects
+        .into_iter()
         .filter_map(|effect| match effect {
             Effect::Tick(tick) => Some(tick),
             _ => None,
@@ -33,8 +34,9 @@ fn ticks(run: &mut Run) -> Vec<DomainClockTicked> {
 
 fn states(run: &mut Run) -> Vec<Option<DomainClockObservation>> {
     run.gather();
-    let seen = std::mem::take(&mut run.seen);
-    seen.into_iter()
+    let effects = std::mem::take(&mut run.seen);
+    effects
+        .into_iter()
         .filter_map(|effect| match effect {
             Effect::Clock { domain, clock } => {
                 assert_eq!(domain, "d");
@@ -52,12 +54,15 @@ fn logical_time_precision() {
     // Exactly 10 × 0.3 is below 3.
     assert_eq!(clock_03.logical_time_at(Now(10)), Some(3));
     assert_eq!(clock_03.logical_time_at(Now(-10)), Some(0));
-    let fast = clock(100, 0, 4.0);
-    assert_eq!(fast.wall_duration_until(Now(0), SECOND), Some(250_000_000));
-    assert_eq!(fast.wall_duration_until(Now(0), 1), Some(1));
-    assert_eq!(fast.wall_duration_until(Now(5), 20), Some(0));
-    assert_eq!(fast.logical_time_at(Now(i64::MAX)), None);
-    assert_eq!(fast.wall_duration_until(Now(i64::MAX), 0), None);
+    let fast_clock = clock(100, 0, 4.0);
+    assert_eq!(
+        fast_clock.wall_duration_until(Now(0), SECOND),
+        Some(250_000_000)
+    );
+    assert_eq!(fast_clock.wall_duration_until(Now(0), 1), Some(1));
+    assert_eq!(fast_clock.wall_duration_until(Now(5), 20), Some(0));
+    assert_eq!(fast_clock.logical_time_at(Now(i64::MAX)), None);
+    assert_eq!(fast_clock.wall_duration_until(Now(i64::MAX), 0), None);
     let mut exact = clock(100, 0, 1.0);
     exact.utc_anchor = i64::MIN;
     exact.logical_origin = i64::MIN;
@@ -90,14 +95,14 @@ fn window_admits_within_skew_of_last_256_centers() {
         assert_eq!(window.admits(instant), admitted, "{instant}");
     }
     // Centers 0 to 44 are no longer kept.
-    let later = narrow.admission_window(Now(300 * 100)).unwrap();
-    assert!(!later.admits(4_489));
-    assert!(!later.admits(4_400));
-    assert!(later.admits(4_490));
-    assert!(later.admits(30_010));
-    let wide = clock(100, 1_000, 1.0).admission_window(Now(0)).unwrap();
-    assert!(wide.admits(-1_000) && wide.admits(1_000));
-    assert!(!wide.admits(-1_001) && !wide.admits(1_001));
+    let later_window = narrow.admission_window(Now(300 * 100)).unwrap();
+    assert!(!later_window.admits(4_489));
+    assert!(!later_window.admits(4_400));
+    assert!(later_window.admits(4_490));
+    assert!(later_window.admits(30_010));
+    let wide_window = clock(100, 1_000, 1.0).admission_window(Now(0)).unwrap();
+    assert!(wide_window.admits(-1_000) && wide_window.admits(1_000));
+    assert!(!wide_window.admits(-1_001) && !wide_window.admits(1_001));
 }
 
 proptest! {
@@ -224,18 +229,24 @@ fn ticks_start_at_one_and_coalesce() {
     // Skip ten periods.
     run.now = Now(NOW.0 + 575 * MS);
     run.world.advance(run.now);
-    let late = ticks(&mut run);
-    assert_eq!(late.len(), 1);
-    assert_eq!(late[0].tick_id, 12);
-    assert_eq!(late[0].logical_boundary_unix_nanos, origin + 1_100 * MS);
-    assert_eq!(late[0].serving_logical_unix_nanos, origin + 1_150 * MS);
+    let late_ticks = ticks(&mut run);
+    assert_eq!(late_ticks.len(), 1);
+    assert_eq!(late_ticks[0].tick_id, 12);
+    assert_eq!(
+        late_ticks[0].logical_boundary_unix_nanos,
+        origin + 1_100 * MS
+    );
+    assert_eq!(
+        late_ticks[0].serving_logical_unix_nanos,
+        origin + 1_150 * MS
+    );
     run.execute("STOP");
     run.pass(SECOND);
     assert_eq!(ticks(&mut run), []);
     assert_eq!(run.world.next_deadline(run.now), None);
     run.execute("START");
-    let again = ticks(&mut run);
-    assert_eq!((again[0].generation, again[0].tick_id), (2, 1));
+    let next_ticks = ticks(&mut run);
+    assert_eq!((next_ticks[0].generation, next_ticks[0].tick_id), (2, 1));
 }
 
 // rule: CL-1
@@ -256,7 +267,7 @@ fn now_filter_works_after_start() {
         (*cause, *count),
         (RowsSkippedCause::DomainTimeUnavailable, 2)
     );
-    done(&mut world, "START");
+    execute_ok(&mut world, "START");
     let published = publish(&mut world, "r", &rows);
     let delivery = delivery_to(&published, opened.id);
     assert_eq!(delivery.skipped, []);

@@ -143,14 +143,14 @@ fn pagination_detects_changed_input() {
         None,
     );
     let next = page.continuation.unwrap();
-    for stale in [&next, &"nonsense".to_string()] {
+    for stale_token in [&next, &"nonsense".to_string()] {
         let outcome = world.suggest(
             nervix_wire::ProtocolVersion::Nxel,
             Some("d"),
             "DROP RELAY r",
             12,
             1,
-            Some(stale),
+            Some(stale_token),
         );
         assert_eq!(outcome.status, SuggestionStatus::StaleContext);
     }
@@ -165,7 +165,7 @@ fn pagination_detects_changed_input() {
         )),
         ["rejections"]
     );
-    done(&mut world, "DROP RELAY readings");
+    execute_ok(&mut world, "DROP RELAY readings");
     let outcome = world.suggest(
         nervix_wire::ProtocolVersion::Nxel,
         Some("d"),

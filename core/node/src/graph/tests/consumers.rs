@@ -6,7 +6,7 @@ use super::harness::*;
 use super::*;
 use crate::graph::Opener;
 
-fn refused(
+fn open_refusal(
     run: &mut Run,
     opener: Opener,
     change: impl FnOnce(&mut OpenEmitterRequest),
@@ -26,24 +26,24 @@ fn refused(
 fn invalid_open_is_refused() {
     let mut run = plain();
     let refusals = [
-        refused(&mut run, OPENER, |request| request.domain = "x".to_string()),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| request.domain = "x".to_string()),
+        open_refusal(&mut run, OPENER, |request| {
             request.emitter = "x".to_string()
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.expected_fields[0].sensitive = true;
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_batches = 0;
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_bytes = (32 << 20) + 1;
         }),
         // One batch of the emitter does not fit.
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_bytes = (1 << 20) - 1;
         }),
-        refused(
+        open_refusal(
             &mut run,
             Opener {
                 in_transaction: true,
@@ -51,7 +51,7 @@ fn invalid_open_is_refused() {
             },
             |_| (),
         ),
-        refused(
+        open_refusal(
             &mut run,
             Opener {
                 available: false,
@@ -76,21 +76,21 @@ fn invalid_open_is_refused() {
     run.world
         .force_consumer_refusal("d", "e", EmitterOpenRefusal::NotClientEmitter);
     assert_eq!(
-        refused(&mut run, OPENER, |_| ()),
+        open_refusal(&mut run, OPENER, |_| ()),
         EmitterOpenRefusal::NotClientEmitter
     );
     for _ in 0..31 {
         run.consumer("e", "s", 1);
     }
     assert_eq!(
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_bytes = 2 << 20;
         }),
         EmitterOpenRefusal::SessionCapacityExhausted
     );
     run.consumer("e", "s", 1);
     assert_eq!(
-        refused(&mut run, OPENER, |_| ()),
+        open_refusal(&mut run, OPENER, |_| ()),
         EmitterOpenRefusal::TooManyConsumers
     );
     let mut request = run.open_emitter("e", "s", 1);
@@ -105,12 +105,12 @@ fn invalid_open_is_refused() {
         ..OPENER
     };
     assert_eq!(
-        refused(&mut run, opener, |_| ()),
+        open_refusal(&mut run, opener, |_| ()),
         EmitterOpenRefusal::NodeCapacityExhausted
     );
     run.execute("STOP");
     assert_eq!(
-        refused(&mut run, OPENER, |_| ()),
+        open_refusal(&mut run, OPENER, |_| ()),
         EmitterOpenRefusal::DomainStopped
     );
 }
@@ -182,15 +182,15 @@ fn retry_uses_exponential_backoff() {
         run.pass(backoff * MS - 1);
         assert_eq!(run.answer(read), None);
         run.pass(1);
-        let again = run.answer(read).unwrap().unwrap();
-        assert_eq!(again.identity, received.identity);
-        assert_eq!(again.batch, received.batch);
-        assert_ne!(again.reference, received.reference);
+        let redelivery = run.answer(read).unwrap().unwrap();
+        assert_eq!(redelivery.identity, received.identity);
+        assert_eq!(redelivery.batch, received.batch);
+        assert_ne!(redelivery.reference, received.reference);
         assert_eq!(
             run.settle(consumer, &received, EmitterBatchDecision::Ack, ""),
             EmitterSettlement::StaleReference
         );
-        received = again;
+        received = redelivery;
     }
     run.ack(consumer, &received);
 }
@@ -245,8 +245,8 @@ fn closing_consumer_redelivers_to_others() {
         run.settle(one, &first, EmitterBatchDecision::Ack, ""),
         EmitterSettlement::ConsumerEnded
     );
-    let late = run.park(one);
-    assert_eq!(run.answer(late), Some(None));
+    let late_read = run.park(one);
+    assert_eq!(run.answer(late_read), Some(None));
     let two = run.consumer("e", "s", 4);
     let second = run.delivery(two);
     assert_eq!(second.identity, first.identity);
@@ -370,18 +370,18 @@ fn competing_consumers_are_served_in_turn() {
     // The first asks for much more than the others.
     let reads: Vec<(usize, _)> = [0, 0, 0, 0, 0, 0, 1, 1, 1, 2, 2, 2]
         .iter()
-        .map(|which| (*which, run.park(consumers[*which])))
+        .map(|index| (*index, run.park(consumers[*index])))
         .collect();
     for id in 0..9 {
         run.submit(producer, "s", &ids(id..id + 1));
     }
-    let mut served = [0; 3];
-    for (which, read) in reads {
+    let mut delivery_counts = [0; 3];
+    for (index, read) in reads {
         if run.answer(read).is_some() {
-            served[which] += 1;
+            delivery_counts[index] += 1;
         }
     }
-    assert_eq!(served, [3, 3, 3]);
+    assert_eq!(delivery_counts, [3, 3, 3]);
 }
 
 #[test]
@@ -451,21 +451,21 @@ fn batches_respect_size_limit() {
         .map(|id| format!(r#"{{"id": {id}, "text": "{}"}}"#, "x".repeat(id * 7 % 200)))
         .collect();
     let tag = run.submit(producer, "s", &format!("[{}]", rows.join(",")));
-    let mut seen = Vec::new();
-    while seen.len() < 50 {
+    let mut observations = Vec::new();
+    while observations.len() < 50 {
         let received = run.delivery(consumer);
         assert!(received.batch.len() <= 2_048);
-        seen.extend(delivered_ids(&run, &received));
+        observations.extend(delivered_ids(&run, &received));
         run.ack(consumer, &received);
     }
-    assert_eq!(seen, (0..50).collect::<Vec<u64>>());
+    assert_eq!(observations, (0..50).collect::<Vec<u64>>());
     run.assert_outcome(tag, "Completed");
     // A row that fits no batch is refused by itself.
-    let huge = format!(
+    let oversized_rows = format!(
         r#"[{{"id": 0, "text": ""}}, {{"id": 1, "text": "{}"}}]"#,
         "x".repeat(3_000)
     );
-    let tag = run.submit(producer, "s", &huge);
+    let tag = run.submit(producer, "s", &oversized_rows);
     let received = run.delivery(consumer);
     assert_eq!(delivered_ids(&run, &received), [0]);
     run.assert_outcome(tag, "Rejected");
@@ -494,8 +494,8 @@ fn full_emitter_applies_backpressure() {
             .count()
     };
     // A detached emitter needs no ACKs, but its buffers and the relay's are bounded.
-    let kept = completed(&mut run, 0);
-    assert!(kept < 40, "{kept}");
+    let completed_count = completed(&mut run, 0);
+    assert!(completed_count < 40, "{completed_count}");
     let retained = run.describe_values("DESCRIBE EMITTER e", &["retained batches"]);
     assert_eq!(retained, ["32"]);
     let consumer = run.consumer("e", "s", 1);
@@ -503,7 +503,7 @@ fn full_emitter_applies_backpressure() {
         let received = run.delivery(consumer);
         run.ack(consumer, &received);
     }
-    assert_eq!(completed(&mut run, kept), 5);
+    assert_eq!(completed(&mut run, completed_count), 5);
 }
 
 #[test]
@@ -675,15 +675,15 @@ fn all_types_round_trip() {
     let producer = run.producer("typed_in", "typed_in_row", 2);
     let consumer = run.consumer("typed_out", "typed_out_row", 4);
     let tag = run.submit(producer, "typed_in_row", rows);
-    let sent = run.stream("typed_in_row", rows);
-    let sent = {
+    let input = run.stream("typed_in_row", rows);
+    let input = {
         let fields = &run.world.domains["d"]
             .catalog
             .schema("typed_in_row")
             .unwrap()
             .fields;
         let schema = super::super::fields::arrow_schema(fields);
-        super::super::ipc::read_batch(fields, &schema, 10, &sent).unwrap()
+        super::super::ipc::read_batch(fields, &schema, 10, &input).unwrap()
     };
     let mut at = 0;
     for members in [2, 1] {
@@ -692,9 +692,9 @@ fn all_types_round_trip() {
         assert_eq!(received.source_relay, "typed_rows");
         assert!(received.branch_fingerprint.is_some());
         let batch = decode_batch(&run, "typed_out_row", &received);
-        let sent = sent.slice(at, batch.num_rows());
-        for (column, sent) in sent.columns().iter().enumerate() {
-            assert_eq!(batch.column(column).to_data(), sent.to_data(), "{column}");
+        let input = input.slice(at, batch.num_rows());
+        for (column, input) in input.columns().iter().enumerate() {
+            assert_eq!(batch.column(column).to_data(), input.to_data(), "{column}");
         }
         // echo is the id again.
         assert_eq!(batch.column(21), batch.column(0));

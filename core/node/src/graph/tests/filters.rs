@@ -72,36 +72,36 @@ fn filter_keeps_matching_rows() {
         ("now() - at > 1h", vec![1]),
         ("at <= now() + 1ns - 1ns AND id = 3 AS U32", vec![3]),
     ] {
-        let (found, skipped) = apply_filter(&mut world, filter);
+        let (matched_ids, skipped) = apply_filter(&mut world, filter);
         assert_eq!(skipped, [], "{filter}");
-        assert_eq!(found, ids, "{filter}");
+        assert_eq!(matched_ids, ids, "{filter}");
     }
 }
 
 #[test]
 fn filter_errors_are_skipped_and_counted() {
     let mut world = graph();
-    for (filter, ids, count, says) in [
+    for (filter, ids, count, expected_text) in [
         ("u64v + u64v >= u64v", vec![2], 2, "does not fit"),
         ("u8v / u8v <= u8v", vec![1, 3], 1, "divided by zero"),
         ("hex_decode(text) = raw", vec![2], 2, "converted"),
         ("106751d + 1d > 0s", vec![], 3, "does not fit"),
         ("at + 1s > at", vec![1, 3], 1, "does not fit"),
     ] {
-        let (found, skipped) = apply_filter(&mut world, filter);
-        assert_eq!(found, ids, "{filter}");
+        let (matched_ids, skipped) = apply_filter(&mut world, filter);
+        assert_eq!(matched_ids, ids, "{filter}");
         let [(RowsSkippedCause::FilterFailed, skipped_rows, message)] = skipped.as_slice() else {
             panic!("{filter}: {skipped:?}");
         };
         assert_eq!(*skipped_rows, count, "{filter}");
-        assert!(message.contains(says), "{filter}: {message}");
+        assert!(message.contains(expected_text), "{filter}: {message}");
     }
 }
 
 #[test]
 fn now_skips_rows_without_domain_time() {
     let mut world = graph();
-    done(&mut world, "STOP");
+    execute_ok(&mut world, "STOP");
     let (ids, skipped) = apply_filter(&mut world, "at < now()");
     assert!(ids.is_empty());
     let [(RowsSkippedCause::DomainTimeUnavailable, 3, _)] = skipped.as_slice() else {
@@ -169,8 +169,8 @@ fn invalid_filter_reports_span() {
         let statement = format!("CREATE SUBSCRIPTION n TO r WHERE {filter}");
         let failure = world.subscribe("d", &statement).unwrap_err();
         let span = failure.diagnostics[0].span.unwrap();
-        let covered = &statement[span.start as usize..span.end as usize];
-        assert_eq!(covered, offending, "{filter}: {}", failure.message);
+        let span_text = &statement[span.start as usize..span.end as usize];
+        assert_eq!(span_text, offending, "{filter}: {}", failure.message);
     }
 }
 
@@ -213,13 +213,16 @@ fn subscribe_requires_single_create_subscription() {
         .is_err());
     let blocking = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
     assert_eq!(blocking.delivery, super::super::DeliveryMode::Blocking);
-    let dropping = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r DROPPING");
-    assert_eq!(dropping.delivery, super::super::DeliveryMode::Dropping);
+    let dropping_subscription = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r DROPPING");
+    assert_eq!(
+        dropping_subscription.delivery,
+        super::super::DeliveryMode::Dropping
+    );
     assert_eq!(
         (
-            dropping.name.as_str(),
-            dropping.domain.as_str(),
-            dropping.relay.as_str()
+            dropping_subscription.name.as_str(),
+            dropping_subscription.domain.as_str(),
+            dropping_subscription.relay.as_str()
         ),
         ("n", "d", "r")
     );

@@ -65,9 +65,9 @@ impl Run {
 
     pub(crate) fn stopped(domain: &str, statements: &[&str]) -> Self {
         let mut world = World::new();
-        done(&mut world, domain);
+        execute_ok(&mut world, domain);
         for statement in statements {
-            done(&mut world, statement);
+            execute_ok(&mut world, statement);
         }
         Self::of(world)
     }
@@ -269,8 +269,8 @@ impl Run {
     /// Returns whether no delivery is available.
     pub(crate) fn idle(&mut self, consumer: ConsumerId) -> bool {
         let read = self.park(consumer);
-        let nothing = self.answer(read).is_none();
-        nothing && self.world.cancel_read(consumer, read)
+        let is_unanswered = self.answer(read).is_none();
+        is_unanswered && self.world.cancel_read(consumer, read)
     }
 
     pub(crate) fn settle(

@@ -54,7 +54,7 @@ fn run(world: &mut World, query: &str) -> StatementResult {
 }
 
 /// Runs a command that must complete, and gives its message.
-fn done(world: &mut World, query: &str) -> String {
+fn execute_ok(world: &mut World, query: &str) -> String {
     let result = run(world, query);
     assert!(
         matches!(result.disposition, Disposition::Completed { .. }),
@@ -69,19 +69,19 @@ fn done(world: &mut World, query: &str) -> String {
 fn fails(world: &mut World, query: &str) -> (String, Option<String>) {
     let result = run(world, query);
     assert_eq!(result.disposition, Disposition::Failed, "{query}");
-    let covered = result.diagnostics.first().map(|diagnostic| {
+    let span_text = result.diagnostics.first().map(|diagnostic| {
         let SourceSpan { start, end } = diagnostic.span.unwrap();
         query[start as usize..end as usize].to_string()
     });
-    (result.message, covered)
+    (result.message, span_text)
 }
 
 /// A world with the unpaced domain `d` and these statements run in it.
 fn world(statements: &[&str]) -> World {
     let mut world = World::new();
-    done(&mut world, "CREATE UNPACED DOMAIN d");
+    execute_ok(&mut world, "CREATE UNPACED DOMAIN d");
     for statement in statements {
-        done(&mut world, statement);
+        execute_ok(&mut world, statement);
     }
     world
 }
@@ -165,7 +165,7 @@ fn received(delivery: &Delivery, schema: &RowSchema) -> Vec<CheckedRows> {
 }
 
 /// A cell as the conformance probe prints it.
-fn shown(cell: CellRef<'_>) -> String {
+fn format_cell(cell: CellRef<'_>) -> String {
     let hex = |bytes: &[u8]| {
         bytes
             .iter()
@@ -191,13 +191,13 @@ fn shown(cell: CellRef<'_>) -> String {
         CellRef::Datetime(value) => format!("datetime:{value}"),
         CellRef::Duration(value) => format!("duration:{value}"),
         CellRef::List(list) => {
-            let elements: Vec<String> = list.iter().map(shown).collect();
+            let elements: Vec<String> = list.iter().map(format_cell).collect();
             format!("[{}]", elements.join(","))
         }
     }
 }
 
-fn shown_cells(rows: &CheckedRows, part: Part, row: usize) -> String {
+fn format_cells(rows: &CheckedRows, part: Part, row: usize) -> String {
     let cells: Vec<String> = rows
         .fields(part)
         .iter()
@@ -206,7 +206,7 @@ fn shown_cells(rows: &CheckedRows, part: Part, row: usize) -> String {
             format!(
                 "{}={}",
                 field.name,
-                shown(rows.cell(part, row, column).unwrap())
+                format_cell(rows.cell(part, row, column).unwrap())
             )
         })
         .collect();
@@ -219,12 +219,12 @@ fn row_lines(delivery: &Delivery, schema: &RowSchema) -> Vec<String> {
         .iter()
         .flat_map(|rows| {
             let key = if rows.has_key() {
-                shown_cells(rows, Part::BranchKey, 0)
+                format_cells(rows, Part::BranchKey, 0)
             } else {
                 String::new()
             };
             (0..rows.row_count())
-                .map(|row| format!("ROW [{key}] {}", shown_cells(rows, Part::Rows, row)))
+                .map(|row| format!("ROW [{key}] {}", format_cells(rows, Part::Rows, row)))
                 .collect::<Vec<_>>()
         })
         .collect()
@@ -237,7 +237,7 @@ fn first_column(delivery: &Delivery, schema: &RowSchema) -> Vec<String> {
         .flat_map(|rows| {
             rows.column(Part::Rows, 0)
                 .unwrap()
-                .map(|cell| shown(cell).split_once(':').unwrap().1.to_string())
+                .map(|cell| format_cell(cell).split_once(':').unwrap().1.to_string())
                 .collect::<Vec<_>>()
         })
         .collect()

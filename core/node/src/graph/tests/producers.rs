@@ -8,7 +8,7 @@ use super::harness::*;
 use super::*;
 use crate::graph::{Effect, Opener};
 
-fn refused(
+fn open_refusal(
     run: &mut Run,
     opener: Opener,
     change: impl FnOnce(&mut nervix_wire::types::OpenIngestorRequest),
@@ -28,36 +28,36 @@ fn refused(
 fn invalid_open_is_refused() {
     let mut run = plain();
     let refusals = [
-        refused(&mut run, OPENER, |request| request.domain = "x".to_string()),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| request.domain = "x".to_string()),
+        open_refusal(&mut run, OPENER, |request| {
             request.ingestor = "x".to_string();
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.expected_fields[0].name = "x".to_string();
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.expected_fields[0].nullable = true;
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.expected_fields[0].sensitive = true;
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             let field = request.expected_fields[0].clone();
             request.expected_fields.push(field);
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_batches = 0;
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_batches = 1_025;
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_bytes = 0
         }),
-        refused(&mut run, OPENER, |request| {
+        open_refusal(&mut run, OPENER, |request| {
             request.max_outstanding_bytes = (32 << 20) + 1;
         }),
-        refused(
+        open_refusal(
             &mut run,
             Opener {
                 in_transaction: true,
@@ -65,7 +65,7 @@ fn invalid_open_is_refused() {
             },
             |_| (),
         ),
-        refused(
+        open_refusal(
             &mut run,
             Opener {
                 available: false,
@@ -94,12 +94,12 @@ fn invalid_open_is_refused() {
     run.world
         .force_producer_refusal("d", "i", ProducerRefusal::NotClientIngestor);
     assert_eq!(
-        refused(&mut run, OPENER, |_| ()),
+        open_refusal(&mut run, OPENER, |_| ()),
         ProducerRefusal::NotClientIngestor
     );
     run.execute("STOP");
     assert_eq!(
-        refused(&mut run, OPENER, |_| ()),
+        open_refusal(&mut run, OPENER, |_| ()),
         ProducerRefusal::DomainStopped
     );
 }
@@ -117,7 +117,7 @@ fn sessions_and_nodes_have_limits() {
         run.producer("i", "s", 1);
     }
     assert_eq!(
-        refused(&mut run, OPENER, |_| ()),
+        open_refusal(&mut run, OPENER, |_| ()),
         ProducerRefusal::TooManyProducers
     );
     let mut request = run.open_ingestor("i", "s", 1);
@@ -128,17 +128,17 @@ fn sessions_and_nodes_have_limits() {
             .open_producer(run.now, opener(session, 1), &request);
         assert!(opened.is_ok());
         assert_eq!(
-            refused(&mut run, opener(session, 1), |_| ()),
+            open_refusal(&mut run, opener(session, 1), |_| ()),
             ProducerRefusal::SessionCapacityExhausted
         );
     }
     // The node of the sessions has 128 MiB out: 32 of the first session, 96 of the others.
     assert_eq!(
-        refused(&mut run, opener(5, 1), |_| ()),
+        open_refusal(&mut run, opener(5, 1), |_| ()),
         ProducerRefusal::NodeCapacityExhausted
     );
-    let elsewhere = run.world.open_producer(run.now, opener(5, 2), &request);
-    assert!(elsewhere.is_ok());
+    let other_node_result = run.world.open_producer(run.now, opener(5, 2), &request);
+    assert!(other_node_result.is_ok());
 }
 
 // rule: P-1, P-3
@@ -164,15 +164,21 @@ fn open_describes_ingestor() {
     assert_eq!(first.admission, ProducerAdmission::Open);
     assert_eq!(first.contract, second.contract);
     assert_ne!(first.attachment, second.attachment);
-    let mut wide = run.open_ingestor("i", "s", 1);
-    wide.max_outstanding_bytes = 8 << 20;
-    let (_, wide) = run.world.open_producer(run.now, OPENER, &wide).unwrap();
-    assert_eq!(wide.max_batch_bytes, (4 << 20) - 256);
+    let mut wide_open = run.open_ingestor("i", "s", 1);
+    wide_open.max_outstanding_bytes = 8 << 20;
+    let (_, wide_open) = run
+        .world
+        .open_producer(run.now, OPENER, &wide_open)
+        .unwrap();
+    assert_eq!(wide_open.max_batch_bytes, (4 << 20) - 256);
     // The contract depends on the declarations, not on the generation.
     run.execute("STOP");
     run.execute("START");
-    let (_, again) = run.opened_producer("i", "s", 7);
-    assert_eq!((again.generation, &again.contract), (2, &first.contract));
+    let (_, second_contract) = run.opened_producer("i", "s", 7);
+    assert_eq!(
+        (second_contract.generation, &second_contract.contract),
+        (2, &first.contract)
+    );
     run.execute("DROP EMITTER e");
     run.execute("DROP INGESTOR i");
     run.execute(&ingestor("SEQUENTIAL", IMMEDIATE_ROUTE));
@@ -217,7 +223,7 @@ fn batch_fails_on_rejection_or_timeout() {
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 4);
     let rejected = run.submit(producer, "s", &ids(0..1));
-    let slow = run.submit(producer, "s", &ids(1..3));
+    let slow_submission = run.submit(producer, "s", &ids(1..3));
     let received = run.delivery(consumer);
     assert_eq!(
         run.settle(consumer, &received, EmitterBatchDecision::Reject, "broken"),
@@ -227,15 +233,15 @@ fn batch_fails_on_rejection_or_timeout() {
     assert_eq!(outcome, "Rejected");
     assert!(message.contains("broken"));
     run.pass(60 * SECOND - 1);
-    run.assert_pending(slow);
+    run.assert_pending(slow_submission);
     run.pass(1);
-    let (outcome, message) = run.take_outcome(slow).unwrap();
+    let (outcome, message) = run.take_outcome(slow_submission).unwrap();
     assert_eq!(outcome, "AckTimedOut");
     assert!(message.contains("check that a consumer reads the emitter"));
     // The rows are still delivered, but no longer tracked.
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
-    assert_eq!(run.take_outcome(slow), None);
+    assert_eq!(run.take_outcome(slow_submission), None);
 }
 
 // rule: P-4, P-5
@@ -305,8 +311,8 @@ fn exceeding_credit_ends_producer() {
     let mut request = run.open_ingestor("i", "s", 8);
     request.max_outstanding_bytes = 1_000;
     let (producer, _) = run.world.open_producer(run.now, OPENER, &request).unwrap();
-    let large = run.submit(producer, "s", &ids(0..200));
-    run.assert_outcome(large, "CreditExceeded");
+    let large_submission = run.submit(producer, "s", &ids(0..200));
+    run.assert_outcome(large_submission, "CreditExceeded");
 }
 
 // rule: P-8
@@ -318,8 +324,8 @@ fn close_follows_all_outcomes() {
     let tag = run.submit(producer, "s", &ids(0..1));
     assert!(run.world.close_producer(run.now, producer));
     assert!(!run.world.close_producer(run.now, producer));
-    let late = run.submit(producer, "s", &ids(1..2));
-    run.assert_outcome(late, "Draining");
+    let late_submission = run.submit(producer, "s", &ids(1..2));
+    run.assert_outcome(late_submission, "Draining");
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
     assert!(matches!(
@@ -327,16 +333,16 @@ fn close_follows_all_outcomes() {
         [Effect::Submission { .. }, Effect::ProducerClosed { .. }]
     ));
     run.assert_outcome(tag, "Completed");
-    let late = run.submit(producer, "s", &ids(1..2));
-    run.assert_outcome(late, "ProducerEnded");
+    let late_submission = run.submit(producer, "s", &ids(1..2));
+    run.assert_outcome(late_submission, "ProducerEnded");
     // A producer whose close completed through a timeout also refuses batches.
     let producer = run.producer("i", "s", 4);
     let tag = run.submit(producer, "s", &ids(0..1));
     assert!(run.world.close_producer(run.now, producer));
     run.now = run.now.after(60 * SECOND as u64);
-    let late = run.submit(producer, "s", &ids(1..2));
+    let late_submission = run.submit(producer, "s", &ids(1..2));
     run.assert_outcome(tag, "AckTimedOut");
-    run.assert_outcome(late, "ProducerEnded");
+    run.assert_outcome(late_submission, "ProducerEnded");
     // An idle producer closes immediately.
     run.seen.clear();
     let idle = run.producer("i", "s", 1);
@@ -381,8 +387,8 @@ fn suspend_and_resume_ingestor() {
     let before = run.submit(producer, "s", &ids(0..1));
     assert!(run.world.suspend_ingestor(run.now, "d", "i"));
     assert!(run.world.suspend_ingestor(run.now, "d", "i"));
-    let during = run.submit(producer, "s", &ids(1..2));
-    run.assert_outcome(during, "Suspended");
+    let interim_submission = run.submit(producer, "s", &ids(1..2));
+    run.assert_outcome(interim_submission, "Suspended");
     let (_, opened) = run.opened_producer("i", "s", 1);
     assert_eq!(opened.admission, ProducerAdmission::Suspended);
     assert_eq!(
@@ -420,7 +426,7 @@ fn suspend_and_resume_ingestor() {
 fn injected_outcomes() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
-    let decided = [
+    let dispositions = [
         SubmissionDisposition::SubmissionNotAdmitted(SubmissionNotAdmitted {
             refusal: SubmissionRefusal::Busy,
         }),
@@ -434,7 +440,7 @@ fn injected_outcomes() {
             cause: OutcomeUncertainty::OwnerLost,
         }),
     ];
-    for disposition in decided {
+    for disposition in dispositions {
         run.world.force_submission("d", "i", disposition);
     }
     for expected in ["Busy", "Busy", "AckTimedOut", "UnknownOwnerLost"] {
@@ -653,24 +659,24 @@ fn defective_batches_are_refused() {
     let mut request = run.open_ingestor("i", "s", 8);
     request.max_outstanding_bytes = 32 << 20;
     let (producer, _) = run.world.open_producer(run.now, OPENER, &request).unwrap();
-    let good = run.stream("s", &ids(0..2));
-    let mut corrupt = good.clone();
-    corrupt.truncate(good.len() - 8);
-    let mut trailing = good.clone();
+    let valid_stream = run.stream("s", &ids(0..2));
+    let mut corrupt = valid_stream.clone();
+    corrupt.truncate(valid_stream.len() - 8);
+    let mut trailing = valid_stream.clone();
     trailing.push(0);
     let schema_only = {
         // The stream without its record batch: what comes before the second message, and the end.
-        let metadata = i32::from_le_bytes(good[4..8].try_into().unwrap()) as usize;
-        let mut stream = good[..8 + metadata].to_vec();
+        let metadata = i32::from_le_bytes(valid_stream[4..8].try_into().unwrap()) as usize;
+        let mut stream = valid_stream[..8 + metadata].to_vec();
         stream.extend([0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0]);
         stream
     };
-    let metadata = i32::from_le_bytes(good[4..8].try_into().unwrap()) as usize;
-    let (head, rest) = good.split_at(8 + metadata);
+    let metadata = i32::from_le_bytes(valid_stream[4..8].try_into().unwrap()) as usize;
+    let (head, rest) = valid_stream.split_at(8 + metadata);
     let (body, end) = rest.split_at(rest.len() - 8);
-    let twice = [head, body, body, end].concat();
+    let two_batches = [head, body, body, end].concat();
     let two_schemas = [head, head, body, end].concat();
-    let many = {
+    let too_many_rows = {
         use arrow_array::{RecordBatch, UInt64Array};
         use std::sync::Arc;
         let schema = arrow_schema::Schema::new(vec![arrow_schema::Field::new(
@@ -682,17 +688,17 @@ fn defective_batches_are_refused() {
         let batch = RecordBatch::try_new(Arc::new(schema), vec![Arc::new(ids)]).unwrap();
         super::super::ipc::write_stream(&batch).unwrap()
     };
-    let large = vec![0; (4 << 20) - 255];
+    let large_payload = vec![0; (4 << 20) - 255];
     for (stream, expected) in [
         (&corrupt, "MalformedBatch"),
         (&trailing, "MalformedBatch"),
         (&Vec::from(b"not a stream"), "MalformedBatch"),
         (&schema_only, "NotOneBatch"),
-        (&twice, "NotOneBatch"),
+        (&two_batches, "NotOneBatch"),
         (&two_schemas, "UnexpectedMessage"),
         (&run.stream("other", &ids(0..2)), "SchemaMismatch"),
-        (&many, "TooManyRows"),
-        (&large, "BatchTooLarge"),
+        (&too_many_rows, "TooManyRows"),
+        (&large_payload, "BatchTooLarge"),
     ] {
         let tag = run.submit_stream(producer, stream);
         run.assert_outcome(tag, expected);
@@ -703,12 +709,12 @@ fn defective_batches_are_refused() {
         run.describe_values("DESCRIBE INGESTOR i", &counts),
         ["0", "0"]
     );
-    let tag = run.submit_stream(producer, &good);
+    let tag = run.submit_stream(producer, &valid_stream);
     run.assert_outcome(tag, "Completed");
 }
 
 /// A stream whose record batch says that it is compressed.
-fn compressed(plain: &[u8]) -> Vec<u8> {
+fn compressed(plain_stream: &[u8]) -> Vec<u8> {
     use arrow_ipc::{
         BodyCompressionBuilder, CompressionType, MessageBuilder, MessageHeader, MetadataVersion,
         RecordBatchBuilder,
@@ -729,8 +735,8 @@ fn compressed(plain: &[u8]) -> Vec<u8> {
     builder.finish(message, None);
     let mut metadata = builder.finished_data().to_vec();
     metadata.resize(metadata.len().next_multiple_of(8), 0);
-    let schema = i32::from_le_bytes(plain[4..8].try_into().unwrap()) as usize;
-    let mut stream = plain[..8 + schema].to_vec();
+    let schema = i32::from_le_bytes(plain_stream[4..8].try_into().unwrap()) as usize;
+    let mut stream = plain_stream[..8 + schema].to_vec();
     stream.extend([0xff; 4]);
     stream.extend((metadata.len() as i32).to_le_bytes());
     stream.extend(metadata);
@@ -747,14 +753,15 @@ fn invalid_data_is_refused() {
         &ingestor("SEQUENTIAL", IMMEDIATE_ROUTE),
     ]);
     let producer = run.producer("i", "s", 8);
-    let good = run.stream("s", r#"[{"text": "abcd"}, {"text": "efgh"}]"#);
+    let valid_stream = run.stream("s", r#"[{"text": "abcd"}, {"text": "efgh"}]"#);
     let find_offset = |needle: &[u8]| {
-        good.windows(needle.len())
+        valid_stream
+            .windows(needle.len())
             .position(|window| window == needle)
             .unwrap()
     };
     let corrupt = |at: usize, bytes: &[u8]| {
-        let mut stream = good.clone();
+        let mut stream = valid_stream.clone();
         stream[at..at + bytes.len()].copy_from_slice(bytes);
         stream
     };
@@ -763,7 +770,7 @@ fn invalid_data_is_refused() {
         (corrupt(find_offset(b"abcd"), &[0xff]), "InvalidData"),
         (corrupt(offsets + 4, &[9, 0, 0, 0]), "InvalidData"),
         (corrupt(offsets + 8, &[99, 0, 0, 0]), "InvalidData"),
-        (compressed(&good), "CompressedBatch"),
+        (compressed(&valid_stream), "CompressedBatch"),
     ] {
         let tag = run.submit_stream(producer, &stream);
         run.assert_outcome(tag, expected);
@@ -825,7 +832,7 @@ fn null_fixed_list_padding_is_normalized() {
     let batch = decode_batch(&run, "s", &received);
     assert_eq!(batch.column(0).null_count(), 1);
     // Written again, no level but the outermost has a null.
-    let again = {
+    let null_counts = {
         let message = &received.batch;
         let schema = 8 + i32::from_le_bytes(message[4..8].try_into().unwrap()) as usize;
         let metadata =
@@ -838,5 +845,5 @@ fn null_fixed_list_padding_is_normalized() {
             .map(|node| node.null_count())
             .collect::<Vec<_>>()
     };
-    assert_eq!(again, [1, 0, 0]);
+    assert_eq!(null_counts, [1, 0, 0]);
 }

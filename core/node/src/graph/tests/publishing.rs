@@ -194,7 +194,7 @@ fn branches_preserve_row_order() {
     let frames = received(delivery, &opened.schema);
     let keys: Vec<String> = frames
         .iter()
-        .map(|rows| shown_cells(rows, Part::BranchKey, 0))
+        .map(|rows| format_cells(rows, Part::BranchKey, 0))
         .collect();
     assert_eq!(keys, ["k=str:6576656e", "k=str:", "k=null"]);
     let ids: Vec<u32> = first_column(delivery, &opened.schema)
@@ -325,13 +325,13 @@ fn branch_key_requires_matching_fields() {
         "CREATE RELAY leaking SCHEMA s BRANCHED BY by_leaking",
     ]);
     let row = serde_json::json!({"id": 1, "k": null, "secret": "x"});
-    for (relay, says) in [
+    for (relay, expected_text) in [
         ("required", "row 0"),
         ("other", "`k U8`"),
         ("leaking", "`secret STRING`"),
     ] {
         let error = world.publish_json(NOW, "d", relay, &row).unwrap_err();
-        assert!(error.contains(says), "{relay}: {error}");
+        assert!(error.contains(expected_text), "{relay}: {error}");
     }
 }
 
@@ -381,8 +381,8 @@ fn only_canonical_streams_are_accepted() {
     let mut world = world(BRANCHED);
     let opened = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
     let batch = record_batch(columns());
-    let good = stream(std::slice::from_ref(&batch));
-    let published = world.publish_ipc(NOW, "d", "r", &good).unwrap();
+    let valid_stream = stream(std::slice::from_ref(&batch));
+    let published = world.publish_ipc(NOW, "d", "r", &valid_stream).unwrap();
     assert_eq!(
         row_lines(delivery_to(&published, opened.id), &opened.schema),
         [
@@ -396,20 +396,20 @@ fn only_canonical_streams_are_accepted() {
         .as_ref()
         .clone()
         .with_metadata([("a".to_string(), "b".to_string())]);
-    let mut renamed = columns();
-    renamed[1].0 = "other";
-    let mut retyped = columns();
-    retyped[2].1 = Arc::new(UInt32Array::from(vec![1, 2, 3]));
-    let mut required = columns();
-    required[0].2 = true;
-    let mut more = columns();
-    more.push(("extra", Arc::new(UInt32Array::from(vec![1, 2, 3])), false));
-    let mut trailing = good.clone();
-    trailing.push(0);
-    let cut = good[..good.len() - 8].to_vec();
-    let mut unmarked = good.clone();
-    unmarked[0] = 0;
-    for (bad, says) in [
+    let mut renamed_columns = columns();
+    renamed_columns[1].0 = "other";
+    let mut retyped_columns = columns();
+    retyped_columns[2].1 = Arc::new(UInt32Array::from(vec![1, 2, 3]));
+    let mut nullable_columns = columns();
+    nullable_columns[0].2 = true;
+    let mut extra_columns = columns();
+    extra_columns.push(("extra", Arc::new(UInt32Array::from(vec![1, 2, 3])), false));
+    let mut padded_stream = valid_stream.clone();
+    padded_stream.push(0);
+    let truncated_stream = valid_stream[..valid_stream.len() - 8].to_vec();
+    let mut unmarked_stream = valid_stream.clone();
+    unmarked_stream[0] = 0;
+    for (invalid_stream, expected_text) in [
         (
             stream(&[batch.clone(), batch.clone()]),
             "more than one record batch",
@@ -418,32 +418,34 @@ fn only_canonical_streams_are_accepted() {
             stream(&[batch.clone().with_schema(Arc::new(with_metadata)).unwrap()]),
             "metadata",
         ),
-        (stream(&[record_batch(renamed)]), "should be `k`"),
-        (stream(&[record_batch(retyped)]), "should be Int64"),
-        (stream(&[record_batch(required)]), "not be nullable"),
-        (stream(&[record_batch(more)]), "`extra`"),
+        (stream(&[record_batch(renamed_columns)]), "should be `k`"),
+        (stream(&[record_batch(retyped_columns)]), "should be Int64"),
+        (stream(&[record_batch(nullable_columns)]), "not be nullable"),
+        (stream(&[record_batch(extra_columns)]), "`extra`"),
         (
             stream(&[record_batch(columns()[..2].to_vec())]),
             "`n` is missing",
         ),
-        (trailing, "follow the end-of-stream marker"),
-        (cut, "before its end-of-stream marker"),
-        (unmarked, "continuation marker"),
+        (padded_stream, "follow the end-of-stream marker"),
+        (truncated_stream, "before its end-of-stream marker"),
+        (unmarked_stream, "continuation marker"),
         (Vec::new(), "before its end-of-stream marker"),
         (vec![255, 255, 255, 255, 0, 0, 0, 0], "no record batch"),
     ] {
-        let error = world.publish_ipc(NOW, "d", "r", &bad).unwrap_err();
-        assert!(error.contains(says), "{says}: {error}");
+        let error = world
+            .publish_ipc(NOW, "d", "r", &invalid_stream)
+            .unwrap_err();
+        assert!(error.contains(expected_text), "{expected_text}: {error}");
     }
     let dictionary = Arc::new(
         vec!["a", "b", "a"]
             .into_iter()
             .collect::<arrow_array::DictionaryArray<arrow_array::types::Int32Type>>(),
     );
-    let mut encoded = columns();
-    encoded[1].1 = dictionary;
+    let mut dictionary_columns = columns();
+    dictionary_columns[1].1 = dictionary;
     let error = world
-        .publish_ipc(NOW, "d", "r", &stream(&[record_batch(encoded)]))
+        .publish_ipc(NOW, "d", "r", &stream(&[record_batch(dictionary_columns)]))
         .unwrap_err();
     assert!(error.contains("unexpected message"), "{error}");
 }
@@ -457,11 +459,15 @@ fn rejects_null_in_required_field() {
     nulls[0].1 = Arc::new(UInt32Array::from(vec![Some(1), None, Some(3)]));
     nulls[0].2 = true;
     let mut bytes = stream(&[record_batch(nulls)]);
-    let good = stream(&[record_batch(columns())]);
+    let valid_stream = stream(&[record_batch(columns())]);
     let schema_length =
-        8 + usize::try_from(u32::from_le_bytes(good[4..8].try_into().unwrap())).unwrap();
-    let written = 8 + usize::try_from(u32::from_le_bytes(bytes[4..8].try_into().unwrap())).unwrap();
-    bytes.splice(..written, good[..schema_length].iter().copied());
+        8 + usize::try_from(u32::from_le_bytes(valid_stream[4..8].try_into().unwrap())).unwrap();
+    let nullable_schema_length =
+        8 + usize::try_from(u32::from_le_bytes(bytes[4..8].try_into().unwrap())).unwrap();
+    bytes.splice(
+        ..nullable_schema_length,
+        valid_stream[..schema_length].iter().copied(),
+    );
     let error = world.publish_ipc(NOW, "d", "r", &bytes).unwrap_err();
     assert!(error.contains("id"), "{error}");
 }
@@ -470,17 +476,19 @@ fn rejects_null_in_required_field() {
 #[test]
 fn compressed_and_damaged_streams_never_crash() {
     let mut world = world(BRANCHED);
-    let good = stream(&[record_batch(columns())]);
+    let valid_stream = stream(&[record_batch(columns())]);
     // Corrupting any single byte must not cause a panic.
-    for at in 0..good.len() {
+    for at in 0..valid_stream.len() {
         for flip in [1, 0x80, 0xff] {
-            let mut bad = good.clone();
-            bad[at] ^= flip;
-            let _ = world.publish_ipc(NOW, "d", "r", &bad);
+            let mut invalid_stream = valid_stream.clone();
+            invalid_stream[at] ^= flip;
+            let _ = world.publish_ipc(NOW, "d", "r", &invalid_stream);
         }
     }
-    for length in 0..good.len() {
-        assert!(world.publish_ipc(NOW, "d", "r", &good[..length]).is_err());
+    for length in 0..valid_stream.len() {
+        assert!(world
+            .publish_ipc(NOW, "d", "r", &valid_stream[..length])
+            .is_err());
     }
 }
 
@@ -504,28 +512,28 @@ fn ipc_writer_options_do_not_affect_rows() {
 // rule: F-3, R-2
 #[test]
 fn deepest_type_fits_in_frame() {
-    let deepest = 16;
+    let max_depth = 16;
     let mut world = world(&[
         &format!(
             "CREATE SCHEMA s (a {}U8{}, b ARRAY<U8{}> OPTIONAL)",
-            "VEC<".repeat(deepest),
-            ">".repeat(deepest),
-            ", 1".repeat(deepest)
+            "VEC<".repeat(max_depth),
+            ">".repeat(max_depth),
+            ", 1".repeat(max_depth)
         ),
         "CREATE RELAY r SCHEMA s UNBRANCHED",
     ]);
     let opened = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
-    let nested = format!("{}7{}", "[".repeat(deepest), "]".repeat(deepest));
+    let nested_json = format!("{}7{}", "[".repeat(max_depth), "]".repeat(max_depth));
     let published = publish(
         &mut world,
         "r",
-        &format!("[{{\"a\":{nested},\"b\":{nested}}},{{\"a\":[],\"b\":null}}]"),
+        &format!("[{{\"a\":{nested_json},\"b\":{nested_json}}},{{\"a\":[],\"b\":null}}]"),
     );
-    let shown = nested.replace('7', "u8:7");
+    let expected_text = nested_json.replace('7', "u8:7");
     assert_eq!(
         row_lines(delivery_to(&published, opened.id), &opened.schema),
         [
-            format!("ROW [] a={shown} b={shown}"),
+            format!("ROW [] a={expected_text} b={expected_text}"),
             "ROW [] a=[] b=null".to_string()
         ]
     );

@@ -62,9 +62,9 @@ fn endpoints_with_error_routes_load() {
            ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
          START AT NOW TIME RATE 4.0;",
     );
-    let shown = done(&mut world, "SHOW INGESTORS");
+    let listing = execute_ok(&mut world, "SHOW INGESTORS");
     assert_eq!(
-        shown,
+        listing,
         "simulated from=CLIENT PRODUCER schema=reading owner=node-1 status=running \
          admission=open producers=0 outstanding_batches=0 outstanding_bytes=0 admitted_batches=0"
     );
@@ -74,8 +74,8 @@ fn endpoints_with_error_routes_load() {
 fn show_create_round_trips() {
     let mut world = World::new();
     load(&mut world, &file(SCENARIOS, "io.plexus"));
-    let mut again = World::new();
-    done(&mut again, "CREATE DOMAIN conformance");
+    let mut second_world = World::new();
+    execute_ok(&mut second_world, "CREATE DOMAIN conformance");
     for (kind, name) in [
         ("SCHEMA", "typed_in_row"),
         ("SCHEMA", "typed_out_row"),
@@ -97,8 +97,8 @@ fn show_create_round_trips() {
             result.message
         };
         let text = at(&mut world, &show);
-        at(&mut again, &text);
-        assert_eq!(at(&mut again, &show), text);
+        at(&mut second_world, &text);
+        assert_eq!(at(&mut second_world, &show), text);
     }
 }
 
@@ -121,9 +121,9 @@ fn error_messages_match_server() {
     ] {
         assert_eq!(fails(&mut world, query).0, message);
     }
-    let refused = world.subscribe("d", "CREATE SUBSCRIPTION n TO sales WHERE price = 1");
+    let subscribe_result = world.subscribe("d", "CREATE SUBSCRIPTION n TO sales WHERE price = 1");
     let message = "there is no field `price` here: the fields are a, k";
-    assert_eq!(refused.unwrap_err().message, message);
+    assert_eq!(subscribe_result.unwrap_err().message, message);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn lists_domain_details() {
         "CREATE PACED DOMAIN p WITH PERIOD 100ms SKEW 10ms",
     );
     assert!(created.domains_changed);
-    done(&mut world, "CREATE UNPACED DOMAIN d");
+    execute_ok(&mut world, "CREATE UNPACED DOMAIN d");
     assert!(run(&mut world, "START").domains_changed);
     assert!(run(&mut world, "STOP").domains_changed);
     assert!(run(&mut world, "START").domains_changed);
@@ -161,9 +161,14 @@ fn lists_domain_details() {
 fn describe_domain_reports_clock() {
     let mut world = World::new();
     load(&mut world, &file(SCENARIOS, "clock.plexus"));
-    let later = Now(NOW.0 + 500_000_000);
+    let later_time = Now(NOW.0 + 500_000_000);
     let text = world
-        .execute(later, &cluster(), Some("conformance"), "DESCRIBE DOMAIN")
+        .execute(
+            later_time,
+            &cluster(),
+            Some("conformance"),
+            "DESCRIBE DOMAIN",
+        )
         .message;
     for line in [
         "status: running",
@@ -173,7 +178,10 @@ fn describe_domain_reports_clock() {
         "utc anchor: 2026-01-01T00:00:00Z",
         "time: 2030-01-01T00:00:01Z",
     ] {
-        assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        assert!(
+            text.lines().any(|candidate| candidate == line),
+            "{line}\n{text}"
+        );
     }
 }
 
@@ -208,7 +216,7 @@ fn duplicate_create_requires_if_not_exists() {
         }
     );
     assert_eq!(
-        done(&mut world, "SHOW CREATE SCHEMA s"),
+        execute_ok(&mut world, "SHOW CREATE SCHEMA s"),
         "CREATE SCHEMA s (\n  a U8,\n  k STRING\n);"
     );
 }
@@ -305,14 +313,14 @@ fn invalid_model_reports_span() {
         ),
         (emitter("flat, flat", "INHERIT ALL"), "flat"),
     ] {
-        let (message, covered) = fails(&mut world, &query);
-        assert_eq!(covered.as_deref(), Some(offending), "{query}: {message}");
+        let (message, span_text) = fails(&mut world, &query);
+        assert_eq!(span_text.as_deref(), Some(offending), "{query}: {message}");
     }
-    done(
+    execute_ok(
         &mut world,
         &ingestor("tall INHERIT ALL WHERE input.a > 3 AS U8 BRANCHED BY b SET k = message.k"),
     );
-    done(
+    execute_ok(
         &mut world,
         &emitter(
             "secrets",
@@ -330,7 +338,7 @@ fn invalid_model_reports_span() {
         "DROP PARAMETRIZER b",
         "DROP SCHEMA key",
     ] {
-        done(&mut world, query);
+        execute_ok(&mut world, query);
     }
 }
 
@@ -354,14 +362,14 @@ fn describe_reports_endpoint_state() {
         "outstanding batches: 0",
     ] {
         assert!(
-            ingestor.lines().any(|found| found == line),
+            ingestor.lines().any(|candidate| candidate == line),
             "{line}\n{ingestor}"
         );
     }
     let emitter = describe(&mut world, "DESCRIBE EMITTER typed_out");
     for line in ["consumers: 0", "retained batches: 0"] {
         assert!(
-            emitter.lines().any(|found| found == line),
+            emitter.lines().any(|candidate| candidate == line),
             "{line}\n{emitter}"
         );
     }
@@ -404,16 +412,16 @@ fn dropping_or_altering_relay_ends_subscriptions() {
         ("STOP", None),
     ] {
         let mut world = world(&setup);
-        done(&mut world, "START");
+        execute_ok(&mut world, "START");
         let opened = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
         let result = run(&mut world, query);
-        let ended: Vec<_> = result
+        let ended_subscriptions: Vec<_> = result
             .ended
             .iter()
             .map(|(id, reason, _)| (*id, *reason))
             .collect();
         assert_eq!(
-            ended,
+            ended_subscriptions,
             ends.map(|reason| (opened.id, reason))
                 .into_iter()
                 .collect::<Vec<_>>(),
@@ -496,10 +504,10 @@ fn start_and_stop_once_per_generation() {
         .0
         .contains("unpaced"));
     assert!(fails(&mut world, "START AT NOW").0.contains("unpaced"));
-    done(&mut world, "START");
+    execute_ok(&mut world, "START");
     assert!(fails(&mut world, "START").0.contains("generation 1"));
-    done(&mut world, "STOP");
-    assert!(done(&mut world, "START").contains("generation 2"));
+    execute_ok(&mut world, "STOP");
+    assert!(execute_ok(&mut world, "START").contains("generation 2"));
 }
 
 #[test]

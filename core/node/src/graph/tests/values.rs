@@ -27,8 +27,8 @@ fn types() -> impl Strategy<Value = FieldType> {
 }
 
 fn list_sample(elements: Vec<Sample>) -> Sample {
-    let (values, shown): (Vec<Json>, Vec<String>) = elements.into_iter().unzip();
-    (Json::Array(values), format!("[{}]", shown.join(",")))
+    let (values, texts): (Vec<Json>, Vec<String>) = elements.into_iter().unzip();
+    (Json::Array(values), format!("[{}]", texts.join(",")))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -174,9 +174,9 @@ proptest! {
                 let cells: Vec<String> = fields
                     .iter()
                     .zip(row)
-                    .map(|(field, (_, shown))| {
+                    .map(|(field, (_, text))| {
                         format!("{}={}", field.name.text,
-                            if field.sensitive { "redacted" } else { shown })
+                            if field.sensitive { "redacted" } else { text })
                     })
                     .collect();
                 format!("ROW [] {}", cells.join(" "))

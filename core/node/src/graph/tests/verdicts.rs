@@ -33,9 +33,9 @@ fn compare(cases: &str, count: usize, judge: fn(&mut World, &Value, &Value) -> V
     let mut disagreements = Vec::new();
     for line in cases.lines() {
         let case: Value = serde_json::from_str(line).unwrap();
-        let given = &setup["given"][case["given"].as_str().unwrap_or("samples")];
+        let case_setup = &setup["given"][case["given"].as_str().unwrap_or("samples")];
         let mut world = World::new();
-        for statement in [given, &case["before"]]
+        for statement in [case_setup, &case["before"]]
             .into_iter()
             .filter_map(Value::as_array)
             .flatten()
@@ -45,12 +45,12 @@ fn compare(cases: &str, count: usize, judge: fn(&mut World, &Value, &Value) -> V
                 "{statement}"
             );
         }
-        let found = judge(&mut world, &case, &setup["rows"]);
+        let verdict = judge(&mut world, &case, &setup["rows"]);
         if ["accepted", "fields", "pass", "fail"]
             .iter()
-            .any(|key| found[key] != case[key])
+            .any(|key| verdict[key] != case[key])
         {
-            disagreements.push(format!("{line}\n  the node: {found}"));
+            disagreements.push(format!("{line}\n  the node: {verdict}"));
         }
     }
     assert!(disagreements.is_empty(), "{}", disagreements.join("\n"));
@@ -58,7 +58,7 @@ fn compare(cases: &str, count: usize, judge: fn(&mut World, &Value, &Value) -> V
 }
 
 /// Returns the ids of the rows that pass a condition, or None if it is refused.
-fn passing(world: &mut World, condition: &str, rows: &Value) -> Option<Vec<usize>> {
+fn passing_ids(world: &mut World, condition: &str, rows: &Value) -> Option<Vec<usize>> {
     let statement = format!("CREATE SUBSCRIPTION s TO samples WHERE {condition};");
     let opened = world.subscribe(DOMAIN, &statement).ok()?;
     let published = world.publish_json(NOW, DOMAIN, "samples", rows).unwrap();
@@ -96,13 +96,14 @@ fn conditions_agree_with_nervix() {
         335,
         |world, case, rows| {
             let condition = case["where"].as_str().unwrap();
-            let Some(pass) = passing(world, condition, rows) else {
+            let Some(pass) = passing_ids(world, condition, rows) else {
                 return json!({"accepted": false});
             };
             // OR evaluates both sides, so this keeps every row that does not fail.
-            let sound = passing(world, &format!("({condition}) OR TRUE"), rows).unwrap();
+            let error_free_ids =
+                passing_ids(world, &format!("({condition}) OR TRUE"), rows).unwrap();
             let fail: Vec<_> = (0..rows.as_array().unwrap().len())
-                .filter(|id| !sound.contains(id))
+                .filter(|id| !error_free_ids.contains(id))
                 .collect();
             json!({"accepted": true, "pass": pass, "fail": fail})
         },

@@ -131,7 +131,7 @@ pub(crate) async fn download_as(
     loop {
         match call.raw_frame().await {
             Ok(frame) => parts.push(decode_backup(&frame).unwrap().part),
-            Err(over) => return (parts, over),
+            Err(call_end) => return (parts, call_end),
         }
     }
 }

@@ -206,7 +206,7 @@ impl Session {
         let id = self.send(request).await;
         match producer_disposition(self.reply_to(id).await) {
             OpenIngestorDisposition::ProducerOpened(opened) => (id, opened),
-            OpenIngestorDisposition::ProducerRefused(refused) => panic!("{refused:?}"),
+            OpenIngestorDisposition::ProducerRefused(rejection) => panic!("{rejection:?}"),
         }
     }
 
@@ -214,7 +214,7 @@ impl Session {
         let id = self.send(request).await;
         match consumer_disposition(self.reply_to(id).await) {
             OpenEmitterDisposition::EmitterOpened(opened) => (id, opened),
-            OpenEmitterDisposition::EmitterRefused(refused) => panic!("{refused:?}"),
+            OpenEmitterDisposition::EmitterRefused(rejection) => panic!("{rejection:?}"),
         }
     }
 

@@ -63,17 +63,17 @@ impl Node {
         let mut line = String::new();
         output.read_line(&mut line).unwrap();
         let line = serde_json::from_str(&line).unwrap();
-        let chosen = arguments
+        let protocol_argument = arguments
             .iter()
             .skip_while(|argument| **argument != "--protocol")
             .nth(1);
-        let nxel = chosen.unwrap().contains("nxel");
+        let nxel = protocol_argument.unwrap().contains("nxel");
         Self { child, line, nxel }
     }
 
     /// Waits for the node to exit.
     pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
-        let ended = async {
+        let wait_for_end = async {
             loop {
                 if let Some(status) = self.child.try_wait().unwrap() {
                     return status;
@@ -81,7 +81,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(TIMEOUT, ended).await.unwrap()
+        timeout(TIMEOUT, wait_for_end).await.unwrap()
     }
 
     pub(crate) fn address(&self, node: usize) -> String {
@@ -306,8 +306,8 @@ pub(crate) async fn call_with(
         _sender: sender,
     };
     if !archive {
-        let answered = timeout(TIMEOUT, session.answered()).await.unwrap();
-        answered.map_err(|over| match over {
+        let response_result = timeout(TIMEOUT, session.response_body()).await.unwrap();
+        response_result.map_err(|call_end| match call_end {
             CallEnd::Status(status) => Some(status),
             _ => None,
         })?;
@@ -337,9 +337,9 @@ impl Session {
     }
 
     /// Reads the response headers on first use.
-    async fn answered(&mut self) -> Result<&mut RecvStream, CallEnd> {
+    async fn response_body(&mut self) -> Result<&mut RecvStream, CallEnd> {
         if let Replies::Waiting(response) = &mut self.replies {
-            let response = response.await.map_err(|error| over(&error))?;
+            let response = response.await.map_err(|error| classify_end(&error))?;
             self.announced = response.headers().clone();
             if let Some(status) = self.announced.get("grpc-status") {
                 return Err(CallEnd::Status(status.to_str().unwrap().parse().unwrap()));
@@ -422,7 +422,7 @@ impl Session {
                     return Ok(Frame::copy_from(&message[5..]).in_dialect(self.dialect));
                 }
             }
-            let replies = self.answered().await?;
+            let replies = self.response_body().await?;
             match replies.data().await {
                 Some(Ok(chunk)) => {
                     replies
@@ -431,14 +431,14 @@ impl Session {
                         .unwrap();
                     self.buffer.extend_from_slice(&chunk);
                 }
-                Some(Err(error)) => return Err(over(&error)),
+                Some(Err(error)) => return Err(classify_end(&error)),
                 None => {
                     return Err(match replies.trailers().await {
                         Ok(Some(trailers)) => CallEnd::Status(
                             trailers["grpc-status"].to_str().unwrap().parse().unwrap(),
                         ),
                         Ok(None) => CallEnd::Lost,
-                        Err(error) => over(&error),
+                        Err(error) => classify_end(&error),
                     })
                 }
             }
@@ -479,8 +479,8 @@ impl Session {
                     event => event,
                 },
             };
-            if let Some(found) = select(event) {
-                return found;
+            if let Some(selection) = select(event) {
+                return selection;
             }
         }
     }
@@ -547,9 +547,9 @@ impl Session {
 
     pub(crate) async fn end(&mut self) -> CallEnd {
         loop {
-            if let Err(over) = self.raw_frame().await {
-                if over != CallEnd::Lost {
-                    return over;
+            if let Err(call_end) = self.raw_frame().await {
+                if call_end != CallEnd::Lost {
+                    return call_end;
                 }
                 // GOAWAY is only visible on the connection.
                 return match timeout(TIMEOUT, &mut self.connection)
@@ -575,7 +575,7 @@ impl Session {
     }
 }
 
-fn over(error: &h2::Error) -> CallEnd {
+fn classify_end(error: &h2::Error) -> CallEnd {
     match error.reason() {
         Some(reason) if error.is_reset() => CallEnd::Reset(reason.into()),
         Some(reason) if error.is_go_away() => CallEnd::GoAway(reason.into()),
