@@ -130,6 +130,12 @@ def split_script(script: str, file: str | None = None) -> list[Statement]:
     return statements
 
 
+def find_unfinished_begin(statements: list[Statement]) -> Statement | None:
+    """Return the last BEGIN if no COMMIT or REVERT follows it."""
+    boundaries = [statement for statement in statements if statement.kind in BOUNDARIES]
+    return boundaries[-1] if boundaries and boundaries[-1].kind == "BEGIN" else None
+
+
 def bind_params(query: str, params: Sequence[object] | None) -> str:
     """Replace the parameters $1, $2, ... with literals, except in strings and comments."""
     encode(query, "the command")

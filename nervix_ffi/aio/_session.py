@@ -18,12 +18,13 @@ from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import ffi, has_extension, lib, library
-from nervix_ffi._native.log import Notice, open_log
+from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, Out, check, encode, optional, read_text, require
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
     Statement,
     bind_params,
+    find_unfinished_begin,
     naming_file,
     read_script,
     split_script,
@@ -471,6 +472,8 @@ class Session:
     ) -> list[Outcome]:
         """Run statements one by one, exactly as written. See the guide "Deploy a graph".
 
+        A BEGIN without a COMMIT or REVERT leaves its transaction open, and logs a warning.
+
         Args:
             script: A file of statements, or their text.
             domain: The domain until the first USE. Defaults to the selected one.
@@ -481,14 +484,16 @@ class Session:
             The outcome of each statement.
 
         Raises:
-            CommandFailed: A statement was refused. An open transaction is reverted, and
-                ``error.preceding`` lists the statements that stay in effect.
-            InvalidArgumentError: A string has no closing quote. Nothing was run.
+            CommandFailed: A statement was refused. A transaction that the script began is
+                reverted, and ``error.preceding`` lists the statements that stay in effect.
+            InvalidArgumentError: One of several statements has an unclosed string. Nothing was run.
         """
+        statements = split_script(read_script(script))
         with naming_file(script):
-            return await run_statements(
-                self, split_script(read_script(script)), domain, cancel, on_outcome
-            )
+            outcomes = await run_statements(self, statements, domain, cancel, on_outcome)
+        if begin := find_unfinished_begin(statements):
+            logger.warning("%s: the transaction is still open; run COMMIT to apply it", begin)
+        return outcomes
 
     @opens
     async def plan(

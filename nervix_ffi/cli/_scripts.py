@@ -12,7 +12,7 @@ import click
 from nervix_ffi import InvalidArgumentError, Outcome, Plan
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.lexer import redact
-from nervix_ffi._plexus.statements import BOUNDARIES, Statement, split_script
+from nervix_ffi._plexus.statements import Statement, find_unfinished_begin, split_script
 from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import (
@@ -38,10 +38,9 @@ def _read(files: tuple[Any, ...]) -> list[Statement]:
 
 def _require_commit(statements: list[Statement]) -> None:
     """Refuse a transaction that would still be open, and so be lost, when the program exits."""
-    boundaries = [statement for statement in statements if statement.kind in BOUNDARIES]
-    if boundaries and boundaries[-1].kind == "BEGIN":
+    if begin := find_unfinished_begin(statements):
         raise InvalidArgumentError(
-            f"{boundaries[-1]}: the transaction is never finished; add COMMIT or REVERT"
+            f"{begin}: the transaction is never finished; add COMMIT or REVERT"
         )
 
 

@@ -23,7 +23,9 @@ from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.lexer import identifier, redact, tokenize
 from nervix_ffi._native.marshal import require
+from nervix_ffi._plexus.statements import split_script
 from nervix_ffi._results.snapshot import keywords_for
+from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
 from nervix_ffi.cli._output import make_table, out, print_status, show_outcome
@@ -190,7 +192,7 @@ class Shell:
         elif text.startswith("\\"):
             print_status(f"Unknown command {name}. Type \\? for help.", "red")
         elif text:
-            self._session.run_script(text + "\n", on_outcome=self._show)
+            run_statements(self._session, split_script(text), None, None, self._show)
 
     def _show(self, outcome: Outcome) -> None:
         show_outcome(outcome)

@@ -89,3 +89,11 @@ def test_stray_quote_runs_nothing(session: nervix_ffi.Session, method: str, secr
         getattr(session, method)(f"{SCHEMA}CREATE USER ada WITH PASSWORD {secret};\n")
     assert "xyzzy" not in str(caught.value)
     assert not exists(session, "SCHEMA visit")
+
+
+@pytest.mark.parametrize(("ending", "warnings"), [("", 1), ("COMMIT;", 0), ("REVERT;", 0)])
+def test_unfinished_transaction_warns(
+    session: nervix_ffi.Session, caplog: pytest.LogCaptureFixture, ending: str, warnings: int
+) -> None:
+    session.run_script(f"BEGIN; {SCHEMA}{ending}")
+    assert sum("still open" in message for message in caplog.messages) == warnings
