@@ -11,7 +11,7 @@ The asyncio API is in ``nervix_ffi.aio``.
 import typing
 
 # Routes the C functions before any other module uses them.
-from nervix_ffi._runtime import adapter as _adapter  # noqa: F401
+from nervix_ffi import _adapter  # noqa: F401
 
 # isort: split
 from nervix_ffi._data.arrow import Table

@@ -6,10 +6,10 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from nervix_ffi._adapter import calls
 from nervix_ffi._native.handle import SLICES, Call, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import Out, check
-from nervix_ffi._runtime.adapter import calls
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData

@@ -7,6 +7,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
+from nervix_ffi._adapter.calls import (
+    check_token,
+    read_through_outages,
+)
 from nervix_ffi._native.library import (
     ffi,
     official,
@@ -16,10 +20,6 @@ from nervix_ffi._native.marshal import (
     Out,
     call_with_outputs,
     check,
-)
-from nervix_ffi._runtime.adapter.calls import (
-    check_token,
-    read_through_outages,
 )
 from nervix_ffi.enums import ClockEventKind
 from nervix_ffi.errors import (

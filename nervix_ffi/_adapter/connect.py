@@ -7,6 +7,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._adapter.calls import (
+    address_of,
+)
+from nervix_ffi._adapter.routing import REPLACEMENTS, replacement
+from nervix_ffi._adapter.sessions import (
+    adopt_session,
+)
 from nervix_ffi._native.library import (
     ffi,
     library,
@@ -16,13 +23,6 @@ from nervix_ffi._native.marshal import (
     NULL,
     check,
     unsupported_error,
-)
-from nervix_ffi._runtime.adapter.calls import (
-    address_of,
-)
-from nervix_ffi._runtime.adapter.routing import REPLACEMENTS, replacement
-from nervix_ffi._runtime.adapter.sessions import (
-    adopt_session,
 )
 from nervix_ffi.errors import (
     InvalidArgumentError,

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
+from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
 from nervix_ffi._native.library import (
     ffi,
@@ -23,7 +24,6 @@ from nervix_ffi._native.marshal import (
     read_error,
 )
 from nervix_ffi._platform import register_at_fork
-from nervix_ffi._runtime.adapter.routing import replacement
 from nervix_ffi.enums import ErrorKind
 from nervix_ffi.errors import (
     CancelledError,

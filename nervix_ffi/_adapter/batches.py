@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._data.schema import batch_schema, read_schema
 from nervix_ffi._native.library import (
     bundled,
@@ -15,7 +16,6 @@ from nervix_ffi._native.marshal import (
     call_with_outputs,
     check,
 )
-from nervix_ffi._runtime.adapter.routing import replacement
 from nervix_ffi.errors import (
     InvalidArgumentError,
 )

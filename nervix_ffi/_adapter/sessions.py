@@ -9,6 +9,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._adapter.calls import (
+    address_of,
+    check_token,
+    new_token,
+)
+from nervix_ffi._adapter.clock_events import ClockEvents
+from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.library import (
     ffi,
@@ -22,13 +29,6 @@ from nervix_ffi._native.marshal import (
     unsupported_error,
 )
 from nervix_ffi._plexus.statements import split
-from nervix_ffi._runtime.adapter.calls import (
-    address_of,
-    check_token,
-    new_token,
-)
-from nervix_ffi._runtime.adapter.clock_events import ClockEvents
-from nervix_ffi._runtime.adapter.routing import replacement
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import (
     ClosedError,

@@ -12,10 +12,9 @@ A function that does not run in the selected library raises its error instead of
 no pointer ever reaches a library that did not create it.
 """
 
-from nervix_ffi._native.library import library
-
 # Importing a module registers its replacements.
-from nervix_ffi._runtime.adapter import batches, calls, clocks, connect, details, routing, sessions
+from nervix_ffi._adapter import batches, calls, clocks, connect, details, routing, sessions
+from nervix_ffi._native.library import library
 
 __all__ = ["batches", "calls", "clocks", "connect", "details", "sessions"]
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from nervix_ffi._adapter.routing import REPLACEMENTS, replacement
 from nervix_ffi._native.library import (
     official,
 )
 from nervix_ffi._native.marshal import (
     check,
 )
-from nervix_ffi._runtime.adapter.routing import REPLACEMENTS, replacement
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData

@@ -7,6 +7,18 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING
 
+from nervix_ffi._adapter.calls import (
+    address_of,
+    check_token,
+)
+from nervix_ffi._adapter.clock_events import Attachment
+from nervix_ffi._adapter.routing import replacement
+from nervix_ffi._adapter.sessions import (
+    nx_execution_free,
+    nx_session_execute,
+    nxx_session_prepare_in,
+    session_state,
+)
 from nervix_ffi._native.library import (
     ffi,
     official,
@@ -17,18 +29,6 @@ from nervix_ffi._native.marshal import (
     call_with_outputs,
 )
 from nervix_ffi._results.clock_events import PACING
-from nervix_ffi._runtime.adapter.calls import (
-    address_of,
-    check_token,
-)
-from nervix_ffi._runtime.adapter.clock_events import Attachment
-from nervix_ffi._runtime.adapter.routing import replacement
-from nervix_ffi._runtime.adapter.sessions import (
-    nx_execution_free,
-    nx_session_execute,
-    nxx_session_prepare_in,
-    session_state,
-)
 from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import (
     RejectedError,
