@@ -246,33 +246,6 @@ class Origin(NamedEnum):
     RECOVERED = 2
 
 
-class EndReason(NamedEnum):
-    """Why a generation of a subscription ended."""
-
-    RELAY_REMOVED = 1
-    RELAY_CHANGED = 2
-
-
-class SkipCause(NamedEnum):
-    """Why rows were skipped."""
-
-    FILTER_FAILED = 1
-    DOMAIN_TIME_UNAVAILABLE = 2
-    ENCODING_FAILED = 3
-
-
-class RestorationCause(NamedEnum):
-    """Why a subscription or a clock could not be restored (Client manual, S-7 and K-5)."""
-
-    IN_TRANSACTION = 1
-    INVALID_STATEMENT = 2
-    NAME_IN_USE = 3
-    INVALID_FILTER = 4
-    UNAVAILABLE = 5
-    REJECTED = 6
-    FAILED = 7
-
-
 class UploadFailure(NamedEnum):
     """Why the server refused an upload (Client manual, U-3)."""
 
@@ -301,3 +274,30 @@ class TransactionBinding(NamedEnum):
     FINISHED = 0
     ACTIVE = 1
     LOST = 2
+
+
+class EndReason(NamedEnum):
+    """Why a generation of a subscription ended."""
+
+    RELAY_REMOVED = 1
+    RELAY_CHANGED = 2
+
+
+class SkipCause(NamedEnum):
+    """Why rows were skipped."""
+
+    FILTER_FAILED = 1
+    DOMAIN_TIME_UNAVAILABLE = 2
+    ENCODING_FAILED = 3
+
+
+class RestorationCause(NamedEnum):
+    """Why a subscription or a clock could not be restored (Client manual, S-7 and K-5)."""
+
+    IN_TRANSACTION = 1
+    INVALID_STATEMENT = 2
+    NAME_IN_USE = 3
+    INVALID_FILTER = 4
+    UNAVAILABLE = 5
+    REJECTED = 6
+    FAILED = 7
