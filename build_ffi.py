@@ -64,7 +64,7 @@ def _read_enums() -> dict[str, dict[str, int]]:
 
 def _source_text() -> str:
     """Return the C source that precedes the code that cffi generates."""
-    lines = ['#include "glue.c"', '#include "cells.c"']
+    lines = ['#include "glue.c"', '#include "owner.c"', '#include "cells.c"']
     lines += [f'#include "{header.name}"' for header in HEADERS]
     functions = read_functions(*HEADERS)
     for name, function in functions.items():
@@ -139,9 +139,6 @@ def stub_text() -> str:
         "    def buffer(self, cdata: CData, size: int = ...) -> CBuffer: ...",
         "    def string(self, cdata: CData, maxlen: int = ...) -> bytes: ...",
         "    def unpack(self, cdata: CData, length: int) -> bytes: ...",
-        "    def gc(self, cdata: CData, destructor: Callable[[CData], object] | None)"
-        " -> CData: ...",
-        "    def release(self, cdata: CData) -> None: ...",
         "",
         "class Lib:",
     ]

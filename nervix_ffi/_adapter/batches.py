@@ -11,11 +11,8 @@ from nervix_ffi._native.library import (
     bundled,
     official,
 )
-from nervix_ffi._native.marshal import (
-    Out,
-    call_with_outputs,
-    check,
-)
+from nervix_ffi._native.marshal import call_with_outputs, check
+from nervix_ffi._native.owner import Owner
 from nervix_ffi.errors import (
     InvalidArgumentError,
 )
@@ -29,8 +26,8 @@ _bundled_schema = lru_cache(maxsize=64)(batch_schema)
 @replacement
 def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: CData) -> Any:
     # nx_producer_submit_ipc would leave these two checks to the server.
-    expected = Out("nx_schema", official.nx_schema_free)
-    actual = Out("nx_schema", bundled.nx_schema_free)
+    expected = Owner("nx_schema", official.nx_schema_free)
+    actual = Owner("nx_schema", bundled.nx_schema_free)
     check(official.nx_producer_schema(producer, expected.address))
     check(bundled.nx_batch_schema(batch, actual.address))
     if read_schema(actual.pointer, bundled).fields != read_schema(expected.pointer).fields:
@@ -49,8 +46,8 @@ def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: 
 
 @replacement
 def nx_delivery_batch(delivery: CData, out: CData) -> CData:
-    batch = Out("nx_batch", official.nx_batch_release)
-    schema = Out("nx_schema", official.nx_schema_free)
+    batch = Owner("nx_batch", official.nx_batch_release)
+    schema = Owner("nx_schema", official.nx_schema_free)
     # This also checks the stream against the consumer's schema and the delivery's row count.
     check(official.nx_delivery_batch(delivery, batch.address))
     check(official.nx_batch_schema(batch.pointer, schema.address))

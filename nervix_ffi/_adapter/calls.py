@@ -17,12 +17,8 @@ from nervix_ffi._native.library import (
     official,
 )
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import (
-    NULL,
-    Out,
-    check,
-    read_error,
-)
+from nervix_ffi._native.marshal import NULL, check, read_error
+from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._platform import register_at_fork
 from nervix_ffi.enums import ErrorKind
 from nervix_ffi.errors import (
@@ -69,13 +65,13 @@ def check_token(token: CData) -> float:
 
 def new_token(deadline: Deadline) -> CData:
     """Create the token for one call. ``run`` enforces a deadline that the library refuses."""
-    out, seconds = Out("nx_cancel", _free_token), deadline.remaining()
+    out, seconds = Owner("nx_cancel", _free_token), deadline.remaining()
     if seconds > MAX_DEADLINE_S:
         out.address[0] = official.nx_cancel_new()
     else:
         check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
     _tokens[address_of(out.pointer)] = _Token(deadline.expires_at)
-    return out.take()
+    return out.pointer
 
 
 def _free_token(token: CData) -> None:
@@ -179,7 +175,7 @@ def read_through_outages(read: Callable[..., CData], *arguments: object) -> CDat
             or time.monotonic() - started < MIN_OUTAGE_S
         ):
             return error
-        logger.warning("still reconnecting: %s", read_error(ffi.gc(error, official.nx_error_free)))
+        logger.warning("still reconnecting: %s", read_error(adopt(error, official.nx_error_free)))
 
 
 @replacement
@@ -197,7 +193,7 @@ def _close(close: Callable[..., CData], endpoint: CData, token: CData) -> CData:
     error = close(endpoint, token)
     ended_by_token = (ErrorKind.CANCELLED, ErrorKind.DEADLINE)
     if error != NULL and official.nx_error_kind_of(error) in ended_by_token:
-        fresh = Out("nx_cancel", official.nx_cancel_free)
+        fresh = Owner("nx_cancel", official.nx_cancel_free)
         check(official.nx_cancel_with_deadline(round(POLL_INTERVAL_S * 1000), fresh.address))
         official.nx_error_free(close(endpoint, fresh.pointer))
     return error

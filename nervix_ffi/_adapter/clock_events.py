@@ -12,15 +12,10 @@ from nervix_ffi._adapter.calls import (
     read_through_outages,
 )
 from nervix_ffi._native.library import (
-    ffi,
     official,
 )
-from nervix_ffi._native.marshal import (
-    NULL,
-    Out,
-    call_with_outputs,
-    check,
-)
+from nervix_ffi._native.marshal import call_with_outputs, check
+from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi.enums import ClockEventKind
 from nervix_ffi.errors import (
     Error,
@@ -67,9 +62,9 @@ class ClockEvents:
 
     def read(self, domain: bytes) -> CData | None:
         """Return a reading of a domain's clock, or None if it is not attached."""
-        out = Out("nx_domain_clock", official.nx_domain_clock_release)
+        out = Owner("nx_domain_clock", official.nx_domain_clock_release)
         check(official.nx_session_domain_clock(self._session, domain, len(domain), out.address))
-        return None if out.pointer == NULL else out.take()
+        return out.pointer if out else None
 
     def attachment(self, domain: bytes) -> Attachment:
         """Return a domain's current attachment, creating it if necessary."""
@@ -95,7 +90,7 @@ class ClockEvents:
         """Start the background thread, unless the stream has a reader."""
         with self.changed:
             if not self._reading:
-                self._token = ffi.gc(official.nx_cancel_new(), official.nx_cancel_free)
+                self._token = adopt(official.nx_cancel_new(), official.nx_cancel_free)
                 follow = partial(self._follow, self._token)
                 threading.Thread(target=follow, name="nervix-clocks", daemon=True).start()
                 self._reading = True
@@ -153,11 +148,11 @@ class ClockEvents:
             self.changed.notify_all()
 
     def _receive(self, token: CData) -> None:
-        out = Out("nx_clock_event", official.nx_clock_event_release)
+        out = Owner("nx_clock_event", official.nx_clock_event_release)
         read = official.nx_session_next_clock_event
         check(read_through_outages(read, self._session, token, out.address))
         with self.changed:
-            self._store(out.take())
+            self._store(out.pointer)
             self.changed.notify_all()
 
     def _store(self, event: CData) -> None:

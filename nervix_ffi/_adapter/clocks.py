@@ -23,11 +23,8 @@ from nervix_ffi._native.library import (
     ffi,
     official,
 )
-from nervix_ffi._native.marshal import (
-    NULL,
-    Out,
-    call_with_outputs,
-)
+from nervix_ffi._native.marshal import NULL, call_with_outputs
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.clock_events import PACING
 from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import (
@@ -48,8 +45,8 @@ def nxx_session_clock(
 ) -> CData:
     clocks = session_state(session).clocks
     if clocks.read(domain) is None:
-        query, attach = b"ATTACH DOMAIN CLOCK;", Out("nx_execution", nx_execution_free)
-        outcome = Out("nx_outcome", official.nx_outcome_free)
+        query, attach = b"ATTACH DOMAIN CLOCK;", Owner("nx_execution", nx_execution_free)
+        outcome = Owner("nx_outcome", official.nx_outcome_free)
         nxx_session_prepare_in(
             session, domain, length, NULL, 0, query, len(query), token, attach.address
         )

@@ -15,7 +15,6 @@ from nervix_ffi._adapter.sessions import (
     adopt_session,
 )
 from nervix_ffi._native.library import (
-    ffi,
     library,
     official,
 )
@@ -24,6 +23,7 @@ from nervix_ffi._native.marshal import (
     check,
     unsupported_error,
 )
+from nervix_ffi._native.owner import adopt
 from nervix_ffi.errors import (
     InvalidArgumentError,
 )
@@ -121,7 +121,7 @@ def nxx_session_connect(
         check(official.nx_session_connect(*target, *credentials, token, out))
     else:
         if options == NULL:
-            options = ffi.gc(nxx_connect_options_new(), nxx_connect_options_free)
+            options = adopt(nxx_connect_options_new(), nxx_connect_options_free)
         if username != NULL:
             check(official.nx_connect_options_basic_auth(options, *credentials))
         if server.lower().startswith(b"https:"):

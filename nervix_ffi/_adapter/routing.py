@@ -20,6 +20,7 @@ from nervix_ffi._native.marshal import (
     read_error,
     unsupported_error,
 )
+from nervix_ffi._native.owner import adopt
 from nervix_ffi.errors import (
     Error,
 )
@@ -50,7 +51,7 @@ def replacement(function: F) -> F:
 def _call_bundled(function: Callable[..., CData], *arguments: object) -> CData:
     error = function(*arguments)
     if error != NULL:
-        raise read_error(ffi.gc(error, compiled.nx_error_free), compiled)
+        raise read_error(adopt(error, compiled.nx_error_free), compiled)
     return NULL
 
 

@@ -21,13 +21,8 @@ from nervix_ffi._native.library import (
     ffi,
     official,
 )
-from nervix_ffi._native.marshal import (
-    NULL,
-    Out,
-    call_with_outputs,
-    check,
-    unsupported_error,
-)
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
+from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._plexus.statements import split
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import (
@@ -89,7 +84,7 @@ _executions: dict[int, _Execution] = {}
 
 def adopt_session(session: CData, domain: bytes) -> None:
     """Take ownership of a new native session."""
-    _sessions[address_of(session)] = SessionState(ffi.gc(session, official.nx_session_free), domain)
+    _sessions[address_of(session)] = SessionState(adopt(session, official.nx_session_free), domain)
 
 
 def session_state(session: CData) -> SessionState:
@@ -167,7 +162,7 @@ def nxx_execution_abandon(pointer: CData) -> None:
         state.must_revert = state.may_hold_transaction
     elif execution.detaches and len(state.clocks.attachment(execution.detaches).readers) <= 1:
         token = new_token(Deadline(DETACH_TIMEOUT_S, None))
-        outcome = Out("nx_outcome", official.nx_outcome_free)
+        outcome = Owner("nx_outcome", official.nx_outcome_free)
         with suppress(Error):
             nx_session_execute(state.pointer, pointer, token, outcome.address)
 

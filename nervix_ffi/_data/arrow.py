@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeGuard, runtime_checkable
 
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check
+from nervix_ffi._native.owner import new_arrow_capsules
 
 if TYPE_CHECKING:
     import pandas
@@ -52,18 +53,6 @@ def is_arrow(data: object) -> TypeGuard[ArrowArrayExporter | ArrowStreamExporter
 _get_pointer = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_char_p)(
     ("PyCapsule_GetPointer", ctypes.pythonapi)
 )
-_new_capsule = ctypes.PYFUNCTYPE(
-    ctypes.py_object, ctypes.c_void_p, ctypes.c_char_p, ctypes.c_void_p
-)(("PyCapsule_New", ctypes.pythonapi))
-
-
-def _address(pointer: CData) -> int:
-    return int(ffi.cast("uintptr_t", pointer))
-
-
-# Capsule names and destructors. A capsule borrows its name, so these must never be freed.
-_SCHEMA = ctypes.c_char_p(b"arrow_schema"), _address(lib.nervix_arrow_schema_destructor())
-_ARRAY = ctypes.c_char_p(b"arrow_array"), _address(lib.nervix_arrow_array_destructor())
 
 
 def import_pyarrow() -> Any:
@@ -133,16 +122,10 @@ class Exported(Table):
 
 def export_capsules(batch: CData) -> tuple[object, object]:
     """Export a native batch as schema and array capsules, which free any unconsumed data."""
-    schema = ffi.gc(lib.nervix_arrow_schema_new(), lib.nervix_arrow_schema_free)
-    array = ffi.gc(lib.nervix_arrow_array_new(), lib.nervix_arrow_array_free)
-    check(lib.nxx_batch_arrow(batch, schema, array))
-    return _capsule(schema, _SCHEMA), _capsule(array, _ARRAY)
-
-
-def _capsule(pointer: CData, kind: tuple[ctypes.c_char_p, int]) -> object:
-    capsule = _new_capsule(_address(pointer), *kind)
-    ffi.gc(pointer, None)  # The capsule owns it now.
-    return capsule
+    schema, array = new_arrow_capsules()
+    array_pointer = ffi.cast("struct ArrowArray *", _get_pointer(array, b"arrow_array"))
+    check(lib.nxx_batch_arrow(batch, schema_pointer(schema), array_pointer))
+    return schema, array
 
 
 def schema_pointer(capsule: object) -> CData:

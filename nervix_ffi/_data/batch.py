@@ -18,7 +18,8 @@ from nervix_ffi._data.pandas import unwrap_frame
 from nervix_ffi._data.rows import NANOSECONDS, collect_rows, convert_rows
 from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import borrowed, check, require
+from nervix_ffi._native.marshal import check, require
+from nervix_ffi._native.owner import borrow
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._text import printable_name
 from nervix_ffi.errors import InvalidArgumentError
@@ -85,7 +86,7 @@ class Batch(Table, RowContainer):
         """A read-only, zero-copy view of the batch as an Arrow IPC stream."""
         pointer, length = ffi.new("const uint8_t **"), ffi.new("size_t *")
         check(lib.nx_batch_ipc(self._pointer, pointer, length))
-        return borrowed(pointer[0], length[0], self._pointer)
+        return borrow(pointer[0], length[0], self._pointer)
 
     def column(self, column: int | str) -> Column:
         """Return a copy of one column.

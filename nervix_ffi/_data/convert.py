@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
 from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, read_text
+from nervix_ffi._native.marshal import call_with_outputs, check, read_text
+from nervix_ffi._native.owner import Owner
 from nervix_ffi.errors import DataError
 
 if TYPE_CHECKING:
@@ -23,23 +24,23 @@ def convert_arrow(
     schema: Schema, data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions
 ) -> CData:
     """Return a native batch of all rows."""
-    batch, report = Out("nx_batch", lib.nx_batch_release), Out("nxx_text", lib.nxx_text_free)
+    batch, report = Owner("nx_batch", lib.nx_batch_release), Owner("nxx_text", lib.nxx_text_free)
     stream, _owner = export_stream(data)
     check(
         lib.nxx_batch_from_stream(
             schema._native, stream, *_encode(options), batch.address, report.address
         )
     )
-    if batch.pointer == NULL:
+    if not batch:
         _read_report(report)
-    return batch.take()
+    return batch.pointer
 
 
 def convert_text(
     schema: Schema, block: bytes | memoryview, options: CoreOptions
 ) -> tuple[CData, Report]:
     """Return a native batch of the complete rows in a block, and how much was consumed."""
-    batch, report = Out("nx_batch", lib.nx_batch_release), Out("nxx_text", lib.nxx_text_free)
+    batch, report = Owner("nx_batch", lib.nx_batch_release), Owner("nxx_text", lib.nxx_text_free)
     # Released at once: CPython can crash collecting an exported memoryview in a traceback cycle.
     with ffi.from_buffer("uint8_t[]", block) as data:
         check(
@@ -48,12 +49,12 @@ def convert_text(
             )
         )
     consumed = _read_report(report)
-    return batch.take(), consumed
+    return batch.pointer, consumed
 
 
 def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
     """Return the columns of the complete rows in a block, and how much was consumed."""
-    report = Out("nxx_text", lib.nxx_text_free)
+    report = Owner("nxx_text", lib.nxx_text_free)
     with ffi.from_buffer("uint8_t[]", block) as data:
         check(lib.nxx_infer_columns(data, len(block), *_encode(options), report.address))
     return _read_report(report)
@@ -67,10 +68,10 @@ def field_name(name: str) -> str:
 
 def format_rows(data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions) -> bytes:
     """Return rows as CSV without a header, or as JSON Lines."""
-    text = Out("nxx_text", lib.nxx_text_free)
+    text = Owner("nxx_text", lib.nxx_text_free)
     stream, _owner = export_stream(data)
     check(lib.nxx_text_from_stream(stream, *_encode(options), text.address))
-    return bytes(call_with_outputs(lib.nxx_text_read, text.take(), out="bytes")[0])
+    return bytes(call_with_outputs(lib.nxx_text_read, text.pointer, out="bytes")[0])
 
 
 def relocate(error: DataError, file: str | None, row: int, line: int | None = None) -> DataError:
@@ -89,7 +90,7 @@ def _encode(options: CoreOptions) -> tuple[bytes, int]:
     return data, len(data)
 
 
-def _read_report(out: Out) -> Report:
+def _read_report(out: Owner) -> Report:
     report: Report = json.loads(read_text(out))
     if "error" in report:
         raise DataError(**report["error"])

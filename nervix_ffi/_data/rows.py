@@ -26,7 +26,8 @@ from nervix_ffi._data.models import as_dict, unwrap
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import Out, check
+from nervix_ffi._native.marshal import check
+from nervix_ffi._native.owner import Owner
 from nervix_ffi.enums import CellState, Type
 from nervix_ffi.errors import DataError
 
@@ -124,9 +125,9 @@ def pack_rows(
 ) -> CData:
     """Pack dicts or tuples that need no conversion. Raises TypeError for any other."""
     rows, found = tuple(rows), 0
-    out = Out("nx_batch_builder", lib.nx_batch_builder_free)
+    out = Owner("nx_batch_builder", lib.nx_batch_builder_free)
     check(lib.nx_batch_builder_new(schema._native, len(rows), out.address))
-    builder = out.take()
+    builder = out.pointer
     for index, (field, key) in enumerate(zip(schema.fields, keys)):
         level, scalar = len(field.levels) - 1, field.levels[-1].type
         if field.is_list or scalar in _UNIT_OPTIONS:
@@ -145,9 +146,9 @@ def pack_rows(
             check(lib.nx_batch_builder_varlen(builder, index, level, *buffers))
     if found != sum(map(len, rows)) or len(set(keys)) < len(keys):  # Some key may have no field.
         raise TypeError
-    out = Out("nx_batch", lib.nx_batch_release)
+    out = Owner("nx_batch", lib.nx_batch_release)
     check(lib.nx_batch_builder_finish(builder, out.address))
-    return out.take()
+    return out.pointer
 
 
 def _view(c_type: str, data: object) -> tuple[CData, int]:

@@ -19,7 +19,8 @@ from nervix_ffi._data.pandas import frame_schema, is_frame
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import bundled, ffi, lib
-from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, encode, read_bytes
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check, encode, read_bytes
+from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._text import one_line
 from nervix_ffi.enums import Part, Type
 from nervix_ffi.errors import InvalidArgumentError
@@ -181,7 +182,7 @@ def _table_schema(source: Any) -> Schema:
 
 def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
     """Build a native ``nx_fields`` list. Raises InvalidArgumentError."""
-    handle = ffi.gc(lib.nx_fields_new(), lib.nx_fields_free)
+    handle = adopt(lib.nx_fields_new(), lib.nx_fields_free)
     for field in Schema(source).fields:
         name = encode(field.name, "a field's name")
         outer, *inner = field.levels
@@ -207,9 +208,9 @@ def read_schema(schema: CData, lib: Lib = lib) -> Schema:
 
 def batch_schema(source: SchemaLike) -> Schema:
     """Return a schema with a native handle, for building batches without a producer."""
-    out = Out("nx_schema", bundled.nx_schema_free)
+    out = Owner("nx_schema", bundled.nx_schema_free)
     check(bundled.nxx_fields_schema(native_fields(source, bundled), out.address))
-    return own_schema(out.take(), bundled)
+    return own_schema(out.pointer, bundled)
 
 
 def own_schema(schema: CData, lib: Lib = lib) -> Schema:

@@ -5,45 +5,6 @@
 
 #include "glue.h"
 
-struct ArrowSchema *nervix_arrow_schema_new(void) {
-  return (struct ArrowSchema *)calloc(1, sizeof(struct ArrowSchema));
-}
-
-struct ArrowArray *nervix_arrow_array_new(void) {
-  return (struct ArrowArray *)calloc(1, sizeof(struct ArrowArray));
-}
-
-void nervix_arrow_schema_free(struct ArrowSchema *schema) {
-  if (schema != NULL && schema->release != NULL) {
-    schema->release(schema);
-  }
-  free(schema);
-}
-
-void nervix_arrow_array_free(struct ArrowArray *array) {
-  if (array != NULL && array->release != NULL) {
-    array->release(array);
-  }
-  free(array);
-}
-
-/* A consumer sets the release callback to NULL, so only unconsumed data is released here. */
-static void nervix_schema_capsule_end(PyObject *capsule) {
-  nervix_arrow_schema_free((struct ArrowSchema *)PyCapsule_GetPointer(capsule, "arrow_schema"));
-}
-
-static void nervix_array_capsule_end(PyObject *capsule) {
-  nervix_arrow_array_free((struct ArrowArray *)PyCapsule_GetPointer(capsule, "arrow_array"));
-}
-
-void *nervix_arrow_schema_destructor(void) {
-  return (void *)nervix_schema_capsule_end;
-}
-
-void *nervix_arrow_array_destructor(void) {
-  return (void *)nervix_array_capsule_end;
-}
-
 /* The stream moves data out of its table. The table's owner releases whatever is left. */
 static int nervix_table_schema(struct ArrowArrayStream *stream, struct ArrowSchema *out) {
   struct nervix_arrow_table *table = (struct nervix_arrow_table *)stream->private_data;

@@ -39,12 +39,8 @@ struct nervix_arrow_table {
   struct ArrowArray *array;
 };
 
-struct ArrowSchema *nervix_arrow_schema_new(void);
-struct ArrowArray *nervix_arrow_array_new(void);
-void nervix_arrow_schema_free(struct ArrowSchema *schema);
-void nervix_arrow_array_free(struct ArrowArray *array);
-void *nervix_arrow_schema_destructor(void);
-void *nervix_arrow_array_destructor(void);
+/* The address of the function that creates the types in owner.c. */
+void *nervix_owner_setup(void);
 
 /* The addresses of the functions in cells.c. */
 void *nervix_cells_pack(void);

@@ -7,7 +7,8 @@ import string
 from typing import Literal, NamedTuple
 
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import Out, check, read_text
+from nervix_ffi._native.marshal import check, read_text
+from nervix_ffi._native.owner import Owner
 from nervix_ffi.errors import InvalidArgumentError
 
 MAX_NAME_BYTES = 128
@@ -27,7 +28,7 @@ class Token(NamedTuple):
 def tokenize(source: str, *, comments: bool = True) -> list[Token]:
     """Split any text into tokens, omitting whitespace."""
     data = source.encode("utf-8", "replace")
-    out = Out("nxx_text", lib.nxx_text_free)
+    out = Owner("nxx_text", lib.nxx_text_free)
     check(lib.nxx_script_tokenize(data, len(data), out.address))
     tokens, end, previous_byte = [], 0, 0
     for kind, start_byte, end_byte in json.loads(read_text(out)):
@@ -48,7 +49,7 @@ def redact(text: str, statement: str = "") -> str:
         statement: The statement that a message is about. Its secrets are hidden there too.
     """
     data, query = text.encode("utf-8", "replace"), statement.encode("utf-8", "replace")
-    out = Out("nxx_text", lib.nxx_text_free)
+    out = Owner("nxx_text", lib.nxx_text_free)
     check(lib.nxx_script_redact(data, len(data), query, len(query), out.address))
     return read_text(out)
 

@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native.library import has_extension, lib
-from nervix_ffi._native.marshal import Out, read_text
+from nervix_ffi._native.marshal import read_text
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._text import one_line
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ class Log:
 
 
 def _drain(session: CData) -> list[Notice]:
-    out = Out("nxx_text", lib.nxx_text_free)
+    out = Owner("nxx_text", lib.nxx_text_free)
     if not lib.nxx_session_records(session, out.address):
         return []
     notices = []

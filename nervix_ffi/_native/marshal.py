@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import VARIABLE, ffi, has_extension, lib, library
+from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._text import one_line
 from nervix_ffi.enums import ErrorKind, OpenRefusal, RestorationCause
 from nervix_ffi.errors import (
@@ -34,9 +35,6 @@ if TYPE_CHECKING:
 NULL: CData = ffi.NULL
 
 _NO_CREDIT = (OpenRefusal.SESSION_CAPACITY_EXHAUSTED, OpenRefusal.NODE_CAPACITY_EXHAUSTED)
-
-#: A native destructor.
-Release = Callable[["CData"], object]
 
 #: The exception class for each native error kind.
 ERROR_CLASSES: dict[int, type[Error]] = {
@@ -139,44 +137,10 @@ def read_bytes(pointer: CData, length: CData) -> bytes:
     return ffi.buffer(pointer[0], size)[:] if size else b""
 
 
-def borrowed(pointer: CData, length: int, owner: CData) -> memoryview:
-    """Return a read-only view of memory in ``owner``, which the view keeps alive."""
-    if not length:
-        return memoryview(b"")
-    # The list keeps the owner alive until the view is gone.
-    return memoryview(ffi.buffer(ffi.gc(pointer, [owner].append), length)).toreadonly()
-
-
-class Out:
-    """An out-parameter for a new native object. It frees the object unless that is taken."""
-
-    __slots__ = ("_free", "address")
-
-    def __init__(self, c_type: str, free: Release) -> None:
-        self._free = free
-        self.address: CData = ffi.new(f"{c_type} **")
-
-    def __del__(self) -> None:
-        if hasattr(self, "address") and self.address[0] != NULL:  # Ctrl-C may have ended __init__.
-            self._free(self.address[0])
-
-    @property
-    def pointer(self) -> CData:
-        """The native object. NULL if none was written, and after ``take``."""
-        pointer: CData = self.address[0]
-        return pointer
-
-    def take(self) -> CData:
-        """Take the object, which is then freed with its last reference."""
-        # In this order, Ctrl-C can at worst leak the object, and never free it twice.
-        pointer, self.address[0] = self.address[0], NULL
-        return ffi.gc(pointer, self._free)
-
-
-def read_text(out: Out) -> str:
-    """Take and decode an nxx_text."""
-    (text,) = call_with_outputs(lib.nxx_text_read, out.take(), out="text")
-    return str(text)
+def read_text(text: Owner) -> str:
+    """Decode an nxx_text."""
+    (decoded,) = call_with_outputs(lib.nxx_text_read, text.pointer, out="text")
+    return str(decoded)
 
 
 def read_restoration(
@@ -193,7 +157,7 @@ def read_restoration(
 def check(error: CData) -> None:
     """Raise the exception for ``error``, unless it is NULL."""
     if error != NULL:
-        raise read_error(ffi.gc(error, lib.nx_error_free))
+        raise read_error(adopt(error, lib.nx_error_free))
 
 
 def read_error(error: CData, lib: Lib = lib) -> Error:

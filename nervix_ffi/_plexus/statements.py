@@ -14,7 +14,8 @@ from pathlib import Path
 
 from nervix_ffi._native.lexer import MAX_NAME_BYTES, identifier, redact, tokenize
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import Out, check, encode, read_text
+from nervix_ffi._native.marshal import check, encode, read_text
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._plexus.literals import format_literal
 from nervix_ffi._text import truncate
 from nervix_ffi.errors import CommandFailed, InvalidArgumentError
@@ -99,7 +100,7 @@ def is_script(source: str | os.PathLike[str]) -> bool:
 def split(script: str, file: str | None = None) -> list[Statement]:
     """Split a script into classified statements."""
     data = encode(script, "the script")
-    out = Out("nxx_text", lib.nxx_text_free)
+    out = Owner("nxx_text", lib.nxx_text_free)
     check(lib.nxx_script_split(data, len(data), out.address))
     return [
         Statement(

@@ -17,14 +17,8 @@ from nervix_ffi._data.schema import Schema, read_schema
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import (
-    Out,
-    borrowed,
-    call_with_outputs,
-    check,
-    read_restoration,
-    require,
-)
+from nervix_ffi._native.marshal import call_with_outputs, check, read_restoration, require
+from nervix_ffi._native.owner import Owner, borrow
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._text import MAX_TEXT_CHARS, printable_name, printable_text, truncate
 from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause
@@ -149,9 +143,9 @@ class SchemaCache:
 
     def read(self, function: Callable[..., CData], owner: CData) -> Schema:
         """Read the schema of a native event or batch with the accessor ``function``."""
-        out = Out("nx_schema", lib.nx_schema_free)
+        out = Owner("nx_schema", lib.nx_schema_free)
         check(function(owner, out.address))
-        pointer, last = out.take(), self._last
+        pointer, last = out.pointer, self._last
         if last is None or last[0] != pointer:
             self._last = last = pointer, read_schema(pointer)
         return last[1]
@@ -231,7 +225,7 @@ class Rows(Event):
         """The bytes that the server sent, read-only and without a copy."""
         pointer, length = ffi.new("const uint8_t **"), ffi.new("size_t *")
         check(lib.nx_event_frame(self._event, pointer, length))
-        return borrowed(pointer[0], length[0], self._event)
+        return borrow(pointer[0], length[0], self._event)
 
     def _dicts(self, part: Part, datetimes: bool = False) -> list[dict[str, Any]]:
         columns = [self._column(index, part) for index in range(len(self.schema.part(part)))]
@@ -244,9 +238,9 @@ class Rows(Event):
         """Return the rows or the branch key as a cached native batch."""
         require("nxx_event_batch", "reading lists or Arrow from an event")
         if part not in self._batches:
-            out = Out("nx_batch", lib.nx_batch_release)
+            out = Owner("nx_batch", lib.nx_batch_release)
             check(lib.nxx_event_batch(self._event, part, out.address))
-            self._batches[part] = out.take()
+            self._batches[part] = out.pointer
         return self._batches[part]
 
     def _column(self, index: int, part: Part) -> Column:
@@ -268,9 +262,9 @@ class Rows(Event):
 
 def join_events(events: list[CData]) -> tuple[CData, int]:
     """Join the leading row events that fit one native batch. Return it and their number."""
-    out, joined = Out("nx_batch", lib.nx_batch_release), ffi.new("size_t *")
+    out, joined = Owner("nx_batch", lib.nx_batch_release), ffi.new("size_t *")
     check(lib.nxx_events_batch(ffi.new("nx_event *[]", events), len(events), joined, out.address))
-    return out.take(), joined[0]
+    return out.pointer, joined[0]
 
 
 def events_to_table(events: list[CData]) -> pyarrow.Table:

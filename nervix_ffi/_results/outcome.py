@@ -15,7 +15,8 @@ from nervix_ffi._data.schema import Schema, read_schema
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._native.library import has_extension, lib
-from nervix_ffi._native.marshal import Out, call_with_outputs, check, read_text
+from nervix_ffi._native.marshal import call_with_outputs, check, read_text
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._partial import partial_result, reported
 from nervix_ffi._results.archives import (
     Backup,
@@ -312,9 +313,9 @@ def _read_subscription(outcome: CData) -> OpenedSubscription | None:
     if opened is None:
         return None
     name, generation = opened
-    schema = Out("nx_schema", lib.nx_schema_free)
+    schema = Owner("nx_schema", lib.nx_schema_free)
     check(lib.nx_outcome_schema(outcome, schema.address))
-    return OpenedSubscription(name, generation, read_schema(schema.take()))
+    return OpenedSubscription(name, generation, read_schema(schema.pointer))
 
 
 def _read_impact(outcome: CData) -> ImpactReport | None:
@@ -434,7 +435,7 @@ def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
 
 
 def _read_domains(outcome: CData) -> tuple[Domain, ...]:
-    out = Out("nxx_text", lib.nxx_text_free)
+    out = Owner("nxx_text", lib.nxx_text_free)
     if not lib.nxx_outcome_domains(outcome, out.address):
         return ()
     return tuple(Domain(**domain) for domain in json.loads(read_text(out)))
@@ -446,9 +447,9 @@ def _read_state(outcome: CData) -> StatePage | None:
         return None
     parts = []
     for part in range(page[0]):
-        out = Out("nx_batch", lib.nx_batch_release)
+        out = Owner("nx_batch", lib.nx_batch_release)
         check(lib.nxx_outcome_state_part(outcome, part, out.address))
-        parts.append(Exported(out.take()))
+        parts.append(Exported(out.pointer))
     return StatePage(tuple(parts), page[1])
 
 

@@ -11,7 +11,8 @@ from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import model_reader
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import NULL, Out, check
+from nervix_ffi._native.marshal import check
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.events import SchemaCache, join_events
 from nervix_ffi.enums import EventKind
 
@@ -30,7 +31,7 @@ class EventQueue:
         self._lock = threading.RLock()
         self._events: deque[CData] = deque()
         #: Kept between calls, so that an event survives a KeyboardInterrupt during its transfer.
-        self._incoming = Out("nx_event", lib.nx_event_release)
+        self._incoming = Owner("nx_event", lib.nx_event_release)
         #: Decoded events, which precede ``_events``, their unread rows, and how they were decoded.
         self._decoded: list[CData] = []
         self._rows: deque[dict[str, Any]] = deque()
@@ -59,9 +60,9 @@ class EventQueue:
                 break
             rows -= lib.nx_event_row_count(event)
             if rows < 0:
-                rest = Out("nx_event", lib.nx_event_release)
+                rest = Owner("nx_event", lib.nx_event_release)
                 check(lib.nxx_event_skip_rows(event, -rows, rest.address))
-                event = rest.take()
+                event = rest.pointer
             restored.append(event)
         with self._lock:
             if events is self._decoded:
@@ -115,9 +116,8 @@ class EventQueue:
 
     def _fetch(self) -> bool:
         incoming = self._incoming
-        if incoming.pointer == NULL and not lib.nxx_subscription_try_next(
-            self._subscription, incoming.address
-        ):
+        if not incoming and not lib.nxx_subscription_try_next(self._subscription, incoming.address):
             return False
-        self._events.append(incoming.take())
+        self._incoming = Owner("nx_event", lib.nx_event_release)
+        self._events.append(incoming.pointer)
         return True

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
 from nervix_ffi._native.lexer import fold_name
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import check, encode, optional
+from nervix_ffi._native.owner import adopt
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ class Settings:
         """Return the native options, or None if all of them have their defaults."""
         if len(self.servers) == 1 and self.ca_file is None and not self.timeouts:
             return None
-        options = ffi.gc(lib.nxx_connect_options_new(), lib.nxx_connect_options_free)
+        options = adopt(lib.nxx_connect_options_new(), lib.nxx_connect_options_free)
         for server in self.servers[1:]:
             address = encode(server, "each server")
             check(lib.nxx_connect_options_add_seed(options, address, len(address)))

@@ -18,7 +18,8 @@ from contextlib import contextmanager, suppress
 from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import NULL, Out, check
+from nervix_ffi._native.marshal import check
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.contract import Grant
 from nervix_ffi._results.submission import SubmissionOutcome, read_submission_outcome
 from nervix_ffi.enums import SubmissionResult
@@ -57,7 +58,7 @@ class Ticket:
         self.identity_ptr = ffi.new("uint64_t *", _NOT_SUBMITTED)
         self.outcome: SubmissionOutcome | None = None
         #: The out-parameters of the calls that are trying to take the outcome.
-        self.takers: list[Out] = []
+        self.takers: list[Owner] = []
         self.report: FailureReport | None = None
         #: Keeps the native producer alive until the outcome, across a close or a reopen (P-7).
         self.handle: Handle
@@ -163,13 +164,13 @@ class SubmissionTracker:
                         check(lib.nx_producer_release(producer, ticket.identity, out.address))
 
     @contextmanager
-    def taking(self, ticket: Ticket) -> Iterator[Out]:
+    def taking(self, ticket: Ticket) -> Iterator[Owner]:
         """Provide the out-parameter for a call that takes the outcome, and record what it gets.
 
         Several callers may try at once. One that loses the race leaves the block without an error,
         possibly before the winner has recorded the outcome.
         """
-        out, taken = Out("nx_submission_outcome", lib.nx_submission_outcome_free), False
+        out, taken = Owner("nx_submission_outcome", lib.nx_submission_outcome_free), False
         try:
             with self._lock:
                 ticket.takers.append(out)
@@ -191,7 +192,7 @@ class SubmissionTracker:
     def _record(self, ticket: Ticket) -> None:
         """Record an outcome that was taken. Idempotent, so the next call repairs an interrupt."""
         for out in ticket.takers:
-            if ticket.outcome is None and out.pointer != NULL:
+            if ticket.outcome is None and out:
                 ticket.outcome = read_submission_outcome(out.pointer)
         outcome = ticket.outcome
         if outcome is None:

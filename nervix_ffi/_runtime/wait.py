@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 from nervix_ffi._adapter import calls
 from nervix_ffi._native.handle import SLICES, Call, Handle
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import Out, check
+from nervix_ffi._native.marshal import check
+from nervix_ffi._native.owner import Owner
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -27,9 +28,9 @@ def milliseconds(seconds: float) -> int:
 def _token(deadline: Deadline) -> CData:
     if not SLICES:
         return calls.new_token(deadline)
-    out = Out("nx_cancel", lib.nx_cancel_free)
+    out = Owner("nx_cancel", lib.nx_cancel_free)
     check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(deadline.remaining()), out.address))
-    return out.take()
+    return out.pointer
 
 
 def wait(

@@ -13,7 +13,8 @@ from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, encode
+from nervix_ffi._native.marshal import call_with_outputs, check, encode
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.clock_events import (
     PACING,
     TICK,
@@ -204,9 +205,9 @@ class ClockReading:
 def read_clock(session: Handle, domain: str) -> ClockReading | None:
     """Return the current reading of a domain's clock, or None if it is not attached."""
     name = encode(domain, "the domain")
-    out = Out("nx_domain_clock", lib.nx_domain_clock_release)
+    out = Owner("nx_domain_clock", lib.nx_domain_clock_release)
     check(lib.nx_session_domain_clock(session.pointer, name, len(name), out.address))
-    return None if out.pointer == NULL else ClockReading(session, out.take())
+    return ClockReading(session, out.pointer) if out else None
 
 
 class Clock(Stream[ClockEvent]):

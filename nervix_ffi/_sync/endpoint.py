@@ -12,7 +12,8 @@ from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import Out, call_with_outputs, check, encode
+from nervix_ffi._native.marshal import call_with_outputs, check, encode
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.contract import AckPolicy, Grant
 from nervix_ffi._runtime.concurrency import sleep
 from nervix_ffi._runtime.wait import wait
@@ -79,9 +80,9 @@ class Endpoint:
             if reopen
             else None
         )
-        schema = Out("nx_schema", lib.nx_schema_free)
+        schema = Owner("nx_schema", lib.nx_schema_free)
         check(self._function("schema")(pointer, schema.address))
-        self.schema: Schema = own_schema(schema.take())
+        self.schema: Schema = own_schema(schema.pointer)
         self._attach(Handle(self._kind, pointer, session.log))
 
     def _attach(self, handle: Handle) -> None:
@@ -114,10 +115,10 @@ class Endpoint:
         """Open the native endpoint. The server refuses unless it has exactly these fields."""
         scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
         wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
-        out = Out(f"nx_{cls._kind}", cls._function("free"))
+        out = Owner(f"nx_{cls._kind}", cls._function("free"))
         try:
             wait(session, getattr(lib, cls._open_function), deadline, *wanted, TOKEN, out.address)
-            return out.take()
+            return out.pointer
         finally:
             del out  # Frees an endpoint that opened just as the call was interrupted.
 

@@ -13,7 +13,8 @@ from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import Out, call_with_outputs, require
+from nervix_ffi._native.marshal import call_with_outputs, require
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, read_outcome, to_exception
 from nervix_ffi._runtime.concurrency import call_back, check_callback
 from nervix_ffi._runtime.wait import wait
@@ -99,7 +100,7 @@ class Execution:
             check_callback(progress, "progress")
             require("nxx_session_progress", "progress=")
             report = partial(self._report, progress)
-        out = Out("nx_outcome", lib.nx_outcome_free)
+        out = Owner("nx_outcome", lib.nx_outcome_free)
         if debug := logger.isEnabledFor(logging.DEBUG):
             logger.debug("command %s: %r", self.reference, redact(self.query))
         try:
@@ -114,7 +115,7 @@ class Execution:
             )
             if report is not None:
                 report()
-            outcome = read_outcome(out.take(), self.query, self.line)
+            outcome = read_outcome(out.pointer, self.query, self.line)
             if debug:
                 logger.debug("command %s: %s", self.reference, outcome.disposition)
             if self._on_outcome is not None:

@@ -17,7 +17,8 @@ from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import Out, call_with_outputs, check, encode
+from nervix_ffi._native.marshal import call_with_outputs, check, encode
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._runtime.attempts import FAILED_ATTEMPTS
 from nervix_ffi._runtime.concurrency import CallbackKindError
@@ -327,9 +328,9 @@ class Delivery(Table, RowContainer):
             ProtocolError: The batch does not match the consumer's schema.
         """
         if self._batch is None:
-            out = Out("nx_batch", lib.nx_batch_release)
+            out = Owner("nx_batch", lib.nx_batch_release)
             check(lib.nx_delivery_batch(self._handle.pointer, out.address))
-            self._batch = Batch(self.consumer.schema, out.take())
+            self._batch = Batch(self.consumer.schema, out.pointer)
         return self._batch
 
     def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:

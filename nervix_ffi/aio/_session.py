@@ -19,7 +19,8 @@ from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import ffi, has_extension, lib, library
 from nervix_ffi._native.log import Notice, logger, open_log
-from nervix_ffi._native.marshal import NULL, Out, check, encode, optional, read_text, require
+from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
     Statement,
@@ -144,13 +145,13 @@ async def connect(
 
 
 async def _connect(settings: Settings, deadline: Deadline) -> Session:
-    options, out = settings.options(), Out("nx_session", lib.nx_session_free)
+    options, out = settings.options(), Owner("nx_session", lib.nx_session_free)
     function, extra = (
         (lib.nx_session_connect, []) if options is None else (lib.nxx_session_connect, [options])
     )
     try:
         await wait(None, function, deadline, *settings.arguments(), *extra, TOKEN, out.address)
-        return Session(out.take(), settings)
+        return Session(out.pointer, settings)
     finally:
         del out  # Frees a session that opened just as the call was interrupted.
 
@@ -286,7 +287,7 @@ class Session:
         if self.closed:
             return self._last_status | {"connection": "closed"}
         self._handle.read_log()
-        out = Out("nxx_text", lib.nxx_text_free)
+        out = Owner("nxx_text", lib.nxx_text_free)
         check(lib.nxx_session_status(self._handle.pointer, out.address))
         status: dict[str, Any] = json.loads(read_text(out))
         status["counts"]["notices_dropped"] = log.notices_dropped if log else 0
@@ -397,20 +398,20 @@ class Session:
             )
             expected = (transaction, len(transaction), preview.position, digest, len(digest))
         recovery = (*optional(reference, "the reference"), position_ptr, *expected)
-        out = Out("nx_execution", lib.nx_execution_free)
+        out = Owner("nx_execution", lib.nx_execution_free)
         check(
             lib.nxx_session_prepare(
                 self._handle.pointer, data, len(data), *recovery, NULL, out.address
             )
         )
-        return Execution(self._handle, query, out.take())
+        return Execution(self._handle, query, out.pointer)
 
     def _prepare(
         self, query: str, domain: str | None = None, transaction: str | None = None, line: int = 1
     ) -> Execution:
         """Prepare a command. If ``transaction`` is given, it can only run inside that one."""
         data = encode(query, "the command")
-        out = Out("nx_execution", lib.nx_execution_free)
+        out = Owner("nx_execution", lib.nx_execution_free)
         if domain is None:
             check(lib.nx_session_prepare(self._handle.pointer, data, len(data), NULL, out.address))
         else:
@@ -423,7 +424,7 @@ class Session:
                     self._handle.pointer, *scope, data, len(data), NULL, out.address
                 )
             )
-        return Execution(self._handle, query, out.take(), line)
+        return Execution(self._handle, query, out.pointer, line)
 
     async def use(
         self, domain: str, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -596,7 +597,7 @@ class Session:
         require("nxx_session_snapshot", "listing a domain's contents")
         name, out = (
             encode(self._resolve_domain(domain), "the domain"),
-            Out("nxx_text", lib.nxx_text_free),
+            Owner("nxx_text", lib.nxx_text_free),
         )
         # The configured servers may be down while this session has moved to another node.
         servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
@@ -757,17 +758,17 @@ class Session:
         data = encode(name, "the domain")
         # Prepared now, because use() may select another domain before the clock is closed.
         owner, detach = await self._prepare_for_domain("DETACH DOMAIN CLOCK;", name, deadline)
-        out = Out("nxx_clock", lib.nxx_clock_free)
+        out = Owner("nxx_clock", lib.nxx_clock_free)
         try:
             await wait(
                 owner._handle, lib.nxx_session_clock, deadline, data, len(data), TOKEN, out.address
             )
         except BaseException:
-            if out.pointer != NULL and library().bundled:  # It succeeded as it was interrupted.
+            if out and library().bundled:  # It succeeded as it was interrupted.
                 del out
                 lib.nxx_execution_abandon(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
             raise
-        return Clock(owner, name, out.take(), detach)
+        return Clock(owner, name, out.pointer, detach)
 
     def domain_clock(self, domain: str | None = None) -> ClockReading | None:
         """Read a domain's clock without waiting (Client manual, B-11).
@@ -1029,7 +1030,7 @@ class Session:
             page_size,
             *optional(continuation, "the continuation"),
         )
-        out = Out("nx_suggestions", lib.nx_suggestions_free)
+        out = Owner("nx_suggestions", lib.nx_suggestions_free)
         await wait(
             self._handle,
             lib.nx_session_suggest,
@@ -1038,4 +1039,4 @@ class Session:
             TOKEN,
             out.address,
         )
-        return read_suggestions(out.take(), text)
+        return read_suggestions(out.pointer, text)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.marshal import NULL, Out, Release
+from nervix_ffi._native.owner import Owner, Release
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import ClosedError
 
@@ -26,9 +26,9 @@ class Source:
     """
 
     def __init__(self, c_type: str, free: Release) -> None:
-        self._new = partial(Out, c_type, free)
+        self._new = partial(Owner, c_type, free)
         #: Objects that arrived for interrupted calls.
-        self.missed: list[Out] = []
+        self.missed: list[Owner] = []
 
     async def next(
         self,
@@ -41,12 +41,12 @@ class Source:
         except IndexError:
             out = self._new()
         try:
-            if out.pointer == NULL:
+            if not out:
                 await call(deadline, TOKEN, out.address)
             await asyncio.sleep(0)  # A backlog must not starve other tasks.
-            return None if out.pointer == NULL else out.take()
+            return out.pointer if out else None
         except BaseException:
-            if out.pointer != NULL:
+            if out:
                 self.missed.append(out)
             raise
 

@@ -17,7 +17,8 @@ from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import Out, check, encode
+from nervix_ffi._native.marshal import check, encode
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.events import (
     Event,
     SchemaCache,
@@ -79,11 +80,11 @@ class Subscription(Stream[Event]):
         self.generation = generation
         self.schema = schema
         data = encode(name, "the name")
-        out = Out("nxx_subscription", lib.nxx_subscription_free)
+        out = Owner("nxx_subscription", lib.nxx_subscription_free)
         check(
             lib.nxx_session_subscription(session.pointer, data, len(data), generation, out.address)
         )
-        self._pointer = out.take()
+        self._pointer = out.pointer
         self._source = Source("nx_event", lib.nx_event_release)
         self._schemas = SchemaCache()
         self._queue = EventQueue(self._pointer, self._schemas)
@@ -280,7 +281,7 @@ class Subscription(Stream[Event]):
         """Catch up on interrupted calls and on the log. Return False if the session is closed."""
         with suppress(IndexError):
             while self._source.missed:
-                self._queue.push(self._source.missed.pop(0).take())
+                self._queue.push(self._source.missed.pop(0).pointer)
         self._session.read_log()
         return not self._session.closed
 

@@ -14,7 +14,8 @@ from weakref import WeakKeyDictionary, ref
 
 from nervix_ffi._native.handle import Call, Handle
 from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import Out, check, require
+from nervix_ffi._native.marshal import check, require
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._runtime.wait import SLICE_MS, milliseconds
 
 if TYPE_CHECKING:
@@ -41,9 +42,9 @@ class _Waker:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         require("nxx_waker_", "asyncio")
-        descriptor, out = ffi.new("int32_t *"), Out("nxx_waker", lib.nxx_waker_free)
+        descriptor, out = ffi.new("int32_t *"), Owner("nxx_waker", lib.nxx_waker_free)
         check(lib.nxx_waker_new(descriptor, out.address))
-        self._pointer = out.take()
+        self._pointer = out.pointer
         self._keys, self._ready_keys = count(1), ffi.new("uint64_t[]", MAX_WOKEN)
         self._waiters: dict[int, asyncio.Future[None]] = {}
         try:
@@ -53,13 +54,13 @@ class _Waker:
 
     def token(self, deadline: Deadline) -> tuple[int, CData]:
         """Return the key and the token for a new call."""
-        key, out = next(self._keys), Out("nx_cancel", lib.nx_cancel_free)
+        key, out = next(self._keys), Owner("nx_cancel", lib.nx_cancel_free)
         check(
             lib.nxx_cancel_woken_by(
                 self._pointer, key, milliseconds(deadline.remaining()), out.address
             )
         )
-        return key, out.take()
+        return key, out.pointer
 
     def _take_keys(self) -> list[int]:
         taken = lib.nxx_waker_take(self._pointer, self._ready_keys, MAX_WOKEN)

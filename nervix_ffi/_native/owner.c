@@ -1,0 +1,234 @@
+/* The types behind owner.py, which explains them. They are written in C because a deallocator
+ * cannot be interrupted, and because only C can hide an object from the cycle collector. */
+
+#include <Python.h>
+#include <stddef.h>
+#include <structmember.h>
+
+/* ffi.new and ffi.gc, and the suffix that turns a C type into that of its out-parameter. */
+static PyObject *owner_ffi_new, *owner_ffi_gc, *owner_suffix;
+
+static void owner_free_instance(PyObject *self) {
+  PyTypeObject *type = Py_TYPE(self);
+  PyObject_Free(self);
+  Py_DECREF((PyObject *)type);
+}
+
+typedef struct {
+  PyObject_HEAD
+  PyObject *address;
+  PyObject *release;
+} nervix_owner;
+
+static PyObject *owner_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords) {
+  PyObject *c_type, *release;
+  (void)keywords;
+  if (!PyArg_UnpackTuple(arguments, "Owner", 2, 2, &c_type, &release)) return NULL;
+  PyObject *out_type = PyUnicode_Concat(c_type, owner_suffix);
+  if (out_type == NULL) return NULL;
+  PyObject *address = PyObject_CallFunctionObjArgs(owner_ffi_new, out_type, NULL);
+  Py_DECREF(out_type);
+  if (address == NULL) return NULL;
+  nervix_owner *owner = (nervix_owner *)PyType_GenericAlloc(type, 0);
+  if (owner == NULL) {
+    Py_DECREF(address);
+    return NULL;
+  }
+  Py_INCREF(release);
+  owner->address = address;
+  owner->release = release;
+  return (PyObject *)owner;
+}
+
+/* Returns address[0], which keeps nothing alive. */
+static PyObject *owner_raw_pointer(PyObject *self) {
+  PyObject *zero = PyLong_FromLong(0);
+  PyObject *raw = zero == NULL ? NULL : PyObject_GetItem(((nervix_owner *)self)->address, zero);
+  Py_XDECREF(zero);
+  return raw;
+}
+
+/* B-2: the only place that releases a native object. */
+static void owner_dealloc(PyObject *self) {
+  nervix_owner *owner = (nervix_owner *)self;
+  PyObject *kind, *error, *traceback;
+  PyErr_Fetch(&kind, &error, &traceback);
+  PyObject *raw = owner_raw_pointer(self);
+  if (raw != NULL && PyObject_IsTrue(raw) > 0)
+    Py_XDECREF(PyObject_CallFunctionObjArgs(owner->release, raw, NULL));
+  if (PyErr_Occurred()) PyErr_WriteUnraisable(owner->release);
+  Py_XDECREF(raw);
+  Py_DECREF(owner->address);
+  Py_DECREF(owner->release);
+  owner_free_instance(self);
+  PyErr_Restore(kind, error, traceback);
+}
+
+static int owner_bool(PyObject *self) {
+  PyObject *raw = owner_raw_pointer(self);
+  int filled = raw == NULL ? -1 : PyObject_IsTrue(raw);
+  Py_XDECREF(raw);
+  return filled;
+}
+
+/* B-3: ffi.gc makes a pointer that holds a reference to its "destructor", which is the owner. */
+static PyObject *owner_pointer(PyObject *self, void *closure) {
+  (void)closure;
+  PyObject *raw = owner_raw_pointer(self);
+  if (raw == NULL) return NULL;
+  PyObject *pointer = PyObject_CallFunctionObjArgs(owner_ffi_gc, raw, self, NULL);
+  Py_DECREF(raw);
+  /* The collector would drop that reference while other finalizers can still use the pointer. */
+  if (pointer != NULL && PyObject_GC_IsTracked(pointer)) PyObject_GC_UnTrack(pointer);
+  return pointer;
+}
+
+/* cffi calls this when one of the owner's pointers is gone. */
+static PyObject *owner_call(PyObject *self, PyObject *arguments, PyObject *keywords) {
+  (void)self, (void)arguments, (void)keywords;
+  return Py_BuildValue("");
+}
+
+static PyMemberDef owner_members[] = {
+    {"address", T_OBJECT, offsetof(nervix_owner, address), READONLY, NULL},
+    {NULL, 0, 0, 0, NULL},
+};
+
+static PyGetSetDef owner_getters[] = {
+    {"pointer", owner_pointer, NULL, NULL, NULL},
+    {NULL, NULL, NULL, NULL, NULL},
+};
+
+static PyType_Slot owner_slots[] = {
+    {Py_tp_new, (void *)owner_new},   {Py_tp_dealloc, (void *)owner_dealloc},
+    {Py_tp_call, (void *)owner_call}, {Py_nb_bool, (void *)owner_bool},
+    {Py_tp_members, owner_members},   {Py_tp_getset, owner_getters},
+    {0, NULL},
+};
+
+static PyType_Spec owner_spec = {"nervix_ffi._native.owner.Owner", sizeof(nervix_owner), 0,
+                                 Py_TPFLAGS_DEFAULT, owner_slots};
+
+/* Read-only memory inside a native object. */
+typedef struct {
+  PyObject_HEAD
+  PyObject *pointer;
+  void *data;
+  Py_ssize_t length;
+} nervix_memory;
+
+/* Py_buffer and its constants. The stable ABI declares them from 3.11, but 3.10 has the same. */
+typedef struct {
+  void *buf;
+  PyObject *obj;
+  Py_ssize_t len, itemsize;
+  int readonly, ndim;
+  const char *format;
+  Py_ssize_t *shape, *strides, *suboffsets;
+  void *internal;
+} nervix_buffer;
+
+enum { NERVIX_GETBUFFER_SLOT = 1 };
+enum { NERVIX_WRITABLE = 0x1, NERVIX_FORMAT = 0x4, NERVIX_SHAPE = 0x8, NERVIX_STRIDES = 0x10 };
+
+static int memory_export(PyObject *self, nervix_buffer *view, int flags) {
+  nervix_memory *memory = (nervix_memory *)self;
+  if (flags & NERVIX_WRITABLE) {
+    view->obj = NULL;
+    PyErr_SetString(PyExc_BufferError, "this memory is read-only; copy it to change it");
+    return -1;
+  }
+  Py_INCREF(self);
+  view->buf = memory->data;
+  view->obj = self;
+  view->len = memory->length;
+  view->itemsize = 1;
+  view->readonly = 1;
+  view->ndim = 1;
+  view->format = flags & NERVIX_FORMAT ? "B" : NULL;
+  view->shape = flags & NERVIX_SHAPE ? &view->len : NULL;
+  view->strides = flags & NERVIX_STRIDES ? &view->itemsize : NULL;
+  view->suboffsets = NULL;
+  view->internal = NULL;
+  return 0;
+}
+
+static void memory_dealloc(PyObject *self) {
+  Py_XDECREF(((nervix_memory *)self)->pointer);
+  owner_free_instance(self);
+}
+
+static PyType_Slot memory_slots[] = {
+    {Py_tp_dealloc, (void *)memory_dealloc},
+    {NERVIX_GETBUFFER_SLOT, (void *)memory_export},
+    {0, NULL},
+};
+
+/* Users reach this type through memoryview.obj, so they must not be able to create one. */
+static PyType_Spec memory_spec = {"nervix_ffi._native.owner.Memory", sizeof(nervix_memory), 0,
+                                  Py_TPFLAGS_DEFAULT | Py_TPFLAGS_DISALLOW_INSTANTIATION,
+                                  memory_slots};
+
+static PyObject *memory_view(PyObject *type, PyObject *arguments) {
+  PyObject *pointer;
+  unsigned long long address;
+  Py_ssize_t length;
+  if (!PyArg_ParseTuple(arguments, "KnO", &address, &length, &pointer)) return NULL;
+  nervix_memory *memory = (nervix_memory *)PyType_GenericAlloc((PyTypeObject *)type, 0);
+  if (memory == NULL) return NULL;
+  Py_INCREF(pointer);
+  memory->pointer = pointer;
+  memory->data = (void *)(uintptr_t)address;
+  memory->length = length;
+  PyObject *view = PyMemoryView_FromObject((PyObject *)memory);
+  Py_DECREF((PyObject *)memory);
+  return view;
+}
+
+/* A consumer sets the release callback to NULL, so only unconsumed data is released here. */
+static void capsule_free_schema(PyObject *capsule) {
+  struct ArrowSchema *schema = (struct ArrowSchema *)PyCapsule_GetPointer(capsule, "arrow_schema");
+  if (schema->release != NULL) schema->release(schema);
+  free(schema);
+}
+
+static void capsule_free_array(PyObject *capsule) {
+  struct ArrowArray *array = (struct ArrowArray *)PyCapsule_GetPointer(capsule, "arrow_array");
+  if (array->release != NULL) array->release(array);
+  free(array);
+}
+
+static PyObject *capsule_new(size_t size, const char *name, PyCapsule_Destructor destructor) {
+  void *empty = calloc(1, size);
+  if (empty == NULL) return PyErr_NoMemory();
+  PyObject *capsule = PyCapsule_New(empty, name, destructor);
+  if (capsule == NULL) free(empty);
+  return capsule;
+}
+
+static PyObject *capsule_pair(PyObject *self, PyObject *unused) {
+  (void)self, (void)unused;
+  PyObject *schema = capsule_new(sizeof(struct ArrowSchema), "arrow_schema", capsule_free_schema);
+  if (schema == NULL) return NULL;
+  PyObject *array = capsule_new(sizeof(struct ArrowArray), "arrow_array", capsule_free_array);
+  return Py_BuildValue("NN", schema, array);
+}
+
+static PyMethodDef memory_view_def = {"view", memory_view, METH_VARARGS, NULL};
+static PyMethodDef capsule_pair_def = {"new_arrow_capsules", capsule_pair, METH_NOARGS, NULL};
+
+/* Returns the Owner type and the two functions. */
+static PyObject *owner_setup(PyObject *ffi) {
+  if ((owner_ffi_new = PyObject_GetAttrString(ffi, "new")) == NULL) return NULL;
+  if ((owner_ffi_gc = PyObject_GetAttrString(ffi, "gc")) == NULL) return NULL;
+  if ((owner_suffix = PyUnicode_FromString(" **")) == NULL) return NULL;
+  PyObject *memory = PyType_FromSpec(&memory_spec);
+  if (memory == NULL) return NULL;
+  PyObject *result =
+      Py_BuildValue("NNN", PyType_FromSpec(&owner_spec), PyCFunction_New(&memory_view_def, memory),
+                    PyCFunction_New(&capsule_pair_def, NULL));
+  Py_DECREF(memory);
+  return result;
+}
+
+void *nervix_owner_setup(void) { return (void *)owner_setup; }
