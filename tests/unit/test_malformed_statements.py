@@ -20,6 +20,12 @@ def test_secret_is_redacted(statement: str) -> None:
     assert "xyzzy" not in redact(statement)
 
 
+def test_long_line_of_secrets_is_redacted() -> None:
+    # Searching the line again for each secret would take hours.
+    statement = "CONFIG {" + "'a'='xyzzy'," * 50_000
+    assert redact(statement, statement) == statement.replace("xyzzy", "*****")
+
+
 @pytest.mark.parametrize("condition", ["n = 1$1", "n = $1.5", "n = 0.$1"])
 def test_parameter_cannot_merge_with_a_number(condition: str) -> None:
     with pytest.raises(InvalidArgumentError):

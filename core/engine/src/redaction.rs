@@ -2,12 +2,14 @@
 //!
 //! Malformed statements are the ones that end up in errors, so ambiguous text is redacted too.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::lexer::{is_word_char, tokenize, Token, TokenKind};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Context {
+    #[default]
     Plain,
     /// Inside CONFIG or HEADERS.
     Map,
@@ -15,111 +17,199 @@ enum Context {
     Broken,
 }
 
-/// Returns the secret tokens of a text. `in_comment` bounds the recursion into comments.
-fn find_secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
-    let mut secrets: Vec<Token<'_>> = Vec::new();
-    let mut context = Context::Plain;
-    let mut about_license = false;
-    let mut sets_credential = false;
-    let mut open_braces = 0_usize;
-    let mut in_commented_map = false;
-    let (mut second_last, mut last) = ("", "");
-    let any_of =
-        |word: &str, all: &[&str]| all.iter().any(|keyword| word.eq_ignore_ascii_case(keyword));
-    let starts_map = |word: &str| any_of(word, &["CONFIG", "HEADERS"]);
+/// Finds the secrets of a text in one pass, because a server chooses the text of its messages.
+#[derive(Default)]
+struct Scanner<'a> {
+    text: &'a str,
+    /// The text is itself a comment, which bounds the recursion.
+    is_comment: bool,
+    secrets: Vec<Token<'a>>,
+    context: Context,
+    /// The previous two tokens, excluding comments.
+    last: &'a str,
+    second_last: &'a str,
+    /// The text has mentioned a licence, so KEY introduces a secret.
+    about_license: bool,
+    /// The statement creates or alters a user, or activates a licence.
+    sets_credential: bool,
+    open_braces: usize,
+    /// Inside a map that spans consecutive comments.
+    in_commented_map: bool,
+    /// The end of the line that was last searched for unterminated strings.
+    line_end: usize,
+    /// The start of the last such string on that line.
+    unclosed_quote: Option<usize>,
+}
+
+/// Returns the secret tokens of a text.
+fn find_secrets(text: &str, is_comment: bool) -> Vec<Token<'_>> {
+    let mut scanner = Scanner {
+        text,
+        is_comment,
+        ..Scanner::default()
+    };
     let mut tokens = tokenize(text).peekable();
     while let Some(token) = tokens.next() {
         if token.kind == TokenKind::Comment {
-            let body = token.text.trim_start_matches('/');
-            let has_secret = || !in_comment && !find_secrets(body, true).is_empty();
-            if context != Context::Plain || in_commented_map || has_secret() {
-                secrets.push(token);
-            }
-            let mut previous = "";
-            for inner in tokenize(body) {
-                in_commented_map |= starts_map(previous) && inner.is("{");
-                in_commented_map &= !inner.is("}");
-                previous = inner.text;
-            }
-            continue;
+            scanner.scan_comment(token);
+        } else {
+            scanner.scan_token(token, tokens.peek().map_or("", |next| next.text));
         }
-        in_commented_map = false;
-        let is_string = token.contents().is_some();
-        let is_delimiter = any_of(token.text, &["{", "}", "=", ",", ";"]);
-        let touches_secret = secrets
-            .last()
-            .is_some_and(|secret| secret.kind == TokenKind::String && secret.end() == token.start);
-        let is_key = tokens.peek().is_some_and(|next| next.is("="));
-        let follows_keyword =
-            starts_map(last) || starts_map(second_last) && any_of(last, &["=", "(", "["]);
-        let opens_map = follows_keyword && (token.is("{") || is_key && (is_string || last == "("));
-        let is_operator = context == Context::Map && token.kind == TokenKind::Symbol;
-        about_license |= any_of(token.text, &["ACTIVATE", "LICENSE"]);
-        sets_credential |= any_of(last, &["CREATE", "ALTER", "EXISTS"])
-            && any_of(token.text, &["USER"])
-            || any_of(last, &["ACTIVATE"]) && any_of(token.text, &["LICENSE"]);
-        sets_credential &= !token.is(";");
-        // A password is followed by a semicolon or a clause, unless it contains its own quote.
-        let continues_password = context == Context::Plain
-            && any_of(second_last, &["PASSWORD"])
-            && secrets.last().is_some_and(|secret| secret.text == last)
-            && !any_of(token.text, &[";", "LABELS"]);
-        let continues_secret = context != Context::Broken
-            && touches_secret
-            && (!is_delimiter && !is_operator || has_unclosed_quote(text, token.start));
-        if continues_secret || continues_password {
-            context = Context::Broken;
-        } else if context == Context::Plain && opens_map {
-            context = Context::Map;
-        }
-        let is_secret = match context {
-            Context::Broken => true,
-            _ if is_delimiter || token.kind == TokenKind::Parameter => false,
-            Context::Map => !(is_key && any_of(last, &["{", ","])),
-            Context::Plain => {
-                let names_secret =
-                    |word| any_of(word, &["PASSWORD"]) || about_license && any_of(word, &["KEY"]);
-                // Elsewhere, a bare word after `password` is the type of a field.
-                let is_value = is_string || sets_credential;
-                let key_follows = tokens
-                    .peek()
-                    .is_some_and(|next| any_of(next.text, &["WITH"]));
-                names_secret(last) && (is_value || any_of(second_last, &["WITH"]))
-                    || names_secret(second_last) && last == "=" && is_value
-                    || any_of(last, &["LICENSE"])
-                        && is_string
-                        && !key_follows
-                        && !swallows_opening_quote(&token)
-            }
-        };
-        if swallows_opening_quote(&token) {
-            context = Context::Broken;
-        }
-        if is_secret {
-            secrets.push(token);
-            if token.kind == TokenKind::Unterminated || context == Context::Plain && !is_string {
-                context = Context::Broken;
-            }
-        } else if context == Context::Map && token.is("{") {
-            open_braces = open_braces.saturating_add(1);
-        } else if token.is("}") || token.is(";") && open_braces == 0 {
-            open_braces = open_braces.saturating_sub(1);
-            if open_braces == 0 {
-                context = Context::Plain;
-            }
-        }
-        (second_last, last) = (last, token.text);
     }
-    secrets
+    scanner.secrets
 }
 
-/// Whether an unterminated string starts between `start` and the end of its line.
-fn has_unclosed_quote(text: &str, start: usize) -> bool {
-    let rest = text.get(start..).unwrap_or_default();
-    let line_end = rest.find('\n').unwrap_or(rest.len());
-    tokenize(rest)
-        .take_while(|token| token.start < line_end)
-        .any(|token| token.kind == TokenKind::Unterminated)
+impl<'a> Scanner<'a> {
+    fn scan_comment(&mut self, comment: Token<'a>) {
+        let body = comment.text.trim_start_matches('/');
+        let has_secret = || !self.is_comment && !find_secrets(body, true).is_empty();
+        if self.context != Context::Plain || self.in_commented_map || has_secret() {
+            self.secrets.push(comment);
+        }
+        let mut previous = "";
+        for token in tokenize(body) {
+            self.in_commented_map |= starts_map(previous) && token.is("{");
+            self.in_commented_map &= !token.is("}");
+            previous = token.text;
+        }
+    }
+
+    fn scan_token(&mut self, token: Token<'a>, next: &str) {
+        self.in_commented_map = false;
+        self.track_statement(&token);
+        if self.continues_secret(&token) || self.continues_password(&token) {
+            self.context = Context::Broken;
+        } else if self.context == Context::Plain && self.opens_map(&token, next) {
+            self.context = Context::Map;
+        }
+        let is_secret = match self.context {
+            Context::Broken => true,
+            _ if is_delimiter(&token) || token.kind == TokenKind::Parameter => false,
+            Context::Map => !self.is_map_key(next),
+            Context::Plain => self.is_credential(&token, next),
+        };
+        if swallows_opening_quote(&token) {
+            self.context = Context::Broken;
+        }
+        if is_secret {
+            self.push_secret(token);
+        } else {
+            self.track_braces(&token);
+        }
+        self.second_last = std::mem::replace(&mut self.last, token.text);
+    }
+
+    fn track_statement(&mut self, token: &Token<'_>) {
+        let sets_user = is_any(self.last, &["CREATE", "ALTER", "EXISTS"]) && token.is("USER");
+        let sets_license = is_any(self.last, &["ACTIVATE"]) && token.is("LICENSE");
+        self.about_license |= is_any(token.text, &["ACTIVATE", "LICENSE"]);
+        self.sets_credential |= sets_user || sets_license;
+        self.sets_credential &= !token.is(";");
+    }
+
+    fn track_braces(&mut self, token: &Token<'_>) {
+        if self.context == Context::Map && token.is("{") {
+            self.open_braces = self.open_braces.saturating_add(1);
+        } else if token.is("}") || (token.is(";") && self.open_braces == 0) {
+            self.open_braces = self.open_braces.saturating_sub(1);
+            if self.open_braces == 0 {
+                self.context = Context::Plain;
+            }
+        }
+    }
+
+    fn push_secret(&mut self, token: Token<'a>) {
+        let is_unquoted = self.context == Context::Plain && !is_string(&token);
+        if is_unquoted || token.kind == TokenKind::Unterminated {
+            self.context = Context::Broken;
+        }
+        self.secrets.push(token);
+    }
+
+    /// Whether the token is the rest of a secret that contains its own quote.
+    fn continues_secret(&mut self, token: &Token<'_>) -> bool {
+        let touches_secret = self
+            .secrets
+            .last()
+            .is_some_and(|secret| secret.kind == TokenKind::String && secret.end() == token.start);
+        if self.context == Context::Broken || !touches_secret {
+            return false;
+        }
+        let is_operator = self.context == Context::Map && token.kind == TokenKind::Symbol;
+        let may_follow_value = is_delimiter(token) || is_operator;
+        !may_follow_value || self.has_unclosed_quote(token.start)
+    }
+
+    /// A password is followed by a semicolon or a clause, unless it contains its own quote.
+    fn continues_password(&self, token: &Token<'_>) -> bool {
+        let follows_secret = |secret: &Token<'_>| secret.text == self.last;
+        self.context == Context::Plain
+            && is_any(self.second_last, &["PASSWORD"])
+            && self.secrets.last().is_some_and(follows_secret)
+            && !is_any(token.text, &[";", "LABELS"])
+    }
+
+    fn opens_map(&self, token: &Token<'_>, next: &str) -> bool {
+        let follows_keyword = starts_map(self.last)
+            || (starts_map(self.second_last) && is_any(self.last, &["=", "(", "["]));
+        let is_first_key = next == "=" && (is_string(token) || self.last == "(");
+        follows_keyword && (token.is("{") || is_first_key)
+    }
+
+    fn is_map_key(&self, next: &str) -> bool {
+        next == "=" && is_any(self.last, &["{", ","])
+    }
+
+    /// Whether a token outside a map is a password or a licence key.
+    fn is_credential(&self, token: &Token<'_>, next: &str) -> bool {
+        let names_secret =
+            |word| is_any(word, &["PASSWORD"]) || (self.about_license && is_any(word, &["KEY"]));
+        // Elsewhere, a bare word after `password` is the type of a field.
+        let is_value = is_string(token) || self.sets_credential;
+        let follows_keyword =
+            names_secret(self.last) && (is_value || is_any(self.second_last, &["WITH"]));
+        let is_assigned = names_secret(self.second_last) && self.last == "=" && is_value;
+        // Before WITH KEY, the string is the licence's name.
+        let is_license = is_any(self.last, &["LICENSE"])
+            && is_string(token)
+            && !is_any(next, &["WITH"])
+            && !swallows_opening_quote(token);
+        follows_keyword || is_assigned || is_license
+    }
+
+    /// Whether an unterminated string starts between `start` and the end of its line. Each line is
+    /// searched once.
+    fn has_unclosed_quote(&mut self, start: usize) -> bool {
+        if start >= self.line_end {
+            let rest = self.text.get(start..).unwrap_or_default();
+            let length = rest.find('\n').unwrap_or(rest.len());
+            self.line_end = start.saturating_add(length);
+            self.unclosed_quote = tokenize(rest)
+                .take_while(|token| token.start < length)
+                .filter(|token| token.kind == TokenKind::Unterminated)
+                .last()
+                .map(|token| start.saturating_add(token.start));
+        }
+        self.unclosed_quote.is_some_and(|quote| quote >= start)
+    }
+}
+
+fn is_any(word: &str, keywords: &[&str]) -> bool {
+    keywords
+        .iter()
+        .any(|keyword| word.eq_ignore_ascii_case(keyword))
+}
+
+fn starts_map(word: &str) -> bool {
+    is_any(word, &["CONFIG", "HEADERS"])
+}
+
+fn is_string(token: &Token<'_>) -> bool {
+    token.contents().is_some()
+}
+
+fn is_delimiter(token: &Token<'_>) -> bool {
+    is_any(token.text, &["{", "}", "=", ",", ";"])
 }
 
 /// Whether a string lacks its closing quote, and so ends at the opening quote of a secret.
@@ -156,7 +246,6 @@ fn quoted_variants(token: &Token<'_>) -> Vec<String> {
     let mut all = vec![value.to_owned(), value.to_ascii_lowercase(), escaped];
     all.extend(url_password());
     all.retain(|spelling| !spelling.is_empty() && token.kind != TokenKind::Symbol);
-    all.dedup();
     all
 }
 
@@ -165,10 +254,9 @@ fn quoted_variants(token: &Token<'_>) -> Vec<String> {
 /// Each hidden byte other than a line break becomes `*`, so spans and line numbers stay valid.
 pub fn redact(text: &str, statement: &str) -> String {
     let mut ranges: Vec<_> = find_secrets(text, false).iter().map(inner_range).collect();
-    for secret in find_secrets(statement, false)
-        .iter()
-        .flat_map(quoted_variants)
-    {
+    let secrets = find_secrets(statement, false);
+    let secrets: BTreeSet<String> = secrets.iter().flat_map(quoted_variants).collect();
+    for secret in secrets {
         for (start, _) in text.match_indices(&secret) {
             let end = start.saturating_add(secret.len());
             // A value such as '1' or 'on' must not blank out parts of other words.
