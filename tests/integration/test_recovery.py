@@ -337,6 +337,16 @@ def test_dead_idle_connection_is_replaced(
         assert count_forbidden_resends(node) == 0
 
 
+@pytest.mark.blocking_only
+@pytest.mark.rule("T-8")
+def test_keepalive_timeout_is_reported_as_such(node: LoopbackNode) -> None:
+    options = {"keepalive_interval": 0.05, "keepalive_timeout": REQUEST_TIMEOUT_S}
+    with Tap(node.uri) as tap, connect(node, tap.uri, **options) as session:
+        tap.black_hole()
+        with pytest.raises(nervix_ffi.TransportError, match="no reply to a keepalive ping"):
+            session.suggest("SH", timeout=TIMEOUT_S)
+
+
 @pytest.mark.rule("T-8")
 def test_answered_pings_keep_the_connection(node: LoopbackNode) -> None:
     ping = 6  # The HTTP/2 frame type.

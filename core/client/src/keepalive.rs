@@ -1,13 +1,15 @@
 //! HTTP/2 keepalive, which detects a connection that died without being closed (T-8).
 
-use std::future::{poll_fn, Future};
+use std::future::{pending, poll_fn, Future};
 use std::pin::{pin, Pin};
+use std::task::Poll;
 use std::time::Duration;
 
 use h2::{Ping, PingPong};
 use tokio::time::{sleep, timeout};
 
 use crate::framing::Message;
+use crate::stream::describe_error;
 use crate::transport::{ReadCounter, Stream};
 
 /// When to ping the server, and how long to wait for a sign of life.
@@ -37,23 +39,23 @@ impl Keepalive {
         reads: ReadCounter,
     ) -> Connection {
         let pings = connection.ping_pong();
-        let mut running = Box::pin(async move {
-            tokio::select! {
-                // Read first, so that a process that was suspended sees the pong before the timer.
-                biased;
-                result = connection => match result {
-                    Ok(()) => "the connection was closed".to_owned(),
-                    Err(error) => crate::stream::describe_error(&error),
-                },
-                Some(()) = self.wait_for_ping_timeout(pings, reads) => {
-                    format!("no reply to a keepalive ping within {:?}", self.timeout)
-                }
+        let mut ping_timeout = Box::pin(async move {
+            if self.wait_for_ping_timeout(pings, reads).await.is_none() {
+                pending::<()>().await;
             }
+            format!("no reply to a keepalive ping within {:?}", self.timeout)
         });
-        let mut reason = std::task::Poll::Pending;
+        let mut reason = Poll::Pending;
+        // The closure keeps the connection after a timeout. Dropping it would fail its stream with
+        // "broken pipe", which would be reported instead.
         Box::pin(poll_fn(move |cx| {
             if reason.is_pending() {
-                reason = running.as_mut().poll(cx);
+                // Read first, so that a process that was suspended sees the pong before the timer.
+                reason = match Pin::new(&mut connection).poll(cx) {
+                    Poll::Ready(Ok(())) => Poll::Ready("the connection was closed".to_owned()),
+                    Poll::Ready(Err(error)) => Poll::Ready(describe_error(&error)),
+                    Poll::Pending => ping_timeout.as_mut().poll(cx),
+                };
             }
             reason.clone()
         }))
