@@ -202,6 +202,20 @@ def test_unwritable_destination_fails_before_sending(
 
 
 @pytest.mark.unix
+@pytest.mark.blocking_only
+def test_backup_does_not_replace_a_special_file(session: nervix_ffi.Session, target: Path) -> None:
+    pipe = target.with_name("pipe")
+    os.mkfifo(pipe)
+    link = target.with_name("link")
+    link.symlink_to(target)
+    for destination in (pipe, link):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="not a regular file"):
+            backup(session, destination)
+    assert pipe.is_fifo()
+    assert link.read_text() == "an earlier backup"
+
+
+@pytest.mark.unix
 @pytest.mark.rule("A-4", "A-6")
 def test_backup_is_recoverable_after_disk_full(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path

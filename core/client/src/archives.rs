@@ -227,6 +227,7 @@ fn prepare(local: &Local, abort: &AbortSignal) -> Result<LocalFile, String> {
                     path.display()
                 ));
             }
+            check_replaceable(&path)?;
             let folder = match path.parent() {
                 Some(folder) if folder != Path::new("") => folder,
                 _ => Path::new("."),
@@ -252,6 +253,19 @@ fn prepare(local: &Local, abort: &AbortSignal) -> Result<LocalFile, String> {
                 path: folder.join(name),
             })
         }
+    }
+}
+
+/// Refuses a target that the final rename would destroy instead of writing to it. That includes a
+/// symbolic link, such as /dev/stdout, whatever it points to.
+fn check_replaceable(path: &Path) -> Result<(), String> {
+    match path.symlink_metadata() {
+        Ok(metadata) if !metadata.is_file() => Err(format!(
+            "{} is a link, a pipe or a device, not a regular file: back up to a file, or to \
+             standard output with `nervix backup -`",
+            path.display()
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -309,6 +323,9 @@ impl Source {
 impl LocalFile {
     /// Atomically replaces the target file with the completed download.
     fn persist(&mut self) -> Result<(), String> {
+        if let Self::Target { path, .. } = self {
+            check_replaceable(path)?;
+        }
         let Self::Target { file, path } = std::mem::take(self) else {
             return Ok(());
         };
