@@ -846,7 +846,7 @@ class Session:
         fields: SchemaLike | None = None,
         *,
         domain: str | None = None,
-        credit_batches: int = DEFAULT_BATCHES,
+        credit_batches: int = 1,
         credit_bytes: int = DEFAULT_BYTES,
         settle: Literal["manual", "auto"] = "auto",
         prefetch: bool = False,

@@ -15,6 +15,16 @@ const MAX_CLOCK_STEPS: usize = 100_000;
 /// Prevents a busy loop on a deadline that never passes.
 const MIN_SLEEP: Duration = Duration::from_millis(1);
 
+/// The driver's deadline while it runs. No deadline is earlier, so it never wakes itself.
+const AWAKE: Now = Now(i64::MIN);
+
+fn next_deadline(state: &State) -> Option<Now> {
+    if state.clock.is_frozen() {
+        return None;
+    }
+    state.world.next_deadline(Now(state.clock.now()))
+}
+
 impl Cluster {
     /// Mutates the cluster state, then dispatches the resulting effects.
     pub(super) fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
@@ -39,13 +49,9 @@ impl Cluster {
             }
         }
         drop(effects);
-        let deadline = if state.clock.is_frozen() {
-            None
-        } else {
-            state.world.next_deadline(Now(state.clock.now()))
-        };
-        if deadline != state.deadline {
-            state.deadline = deadline;
+        let is_earlier = |due| state.deadline.is_none_or(|deadline| due < deadline);
+        if next_deadline(state).is_some_and(is_earlier) {
+            state.deadline = Some(AWAKE);
             self.wake.notify_one();
         }
     }
@@ -153,6 +159,8 @@ impl Cluster {
         self.update(|state| {
             let mut at = Now(state.clock.now());
             change(&mut state.clock);
+            // The driver's sleep was measured on the old clock.
+            state.deadline = None;
             let end = Now(state.clock.now());
             for _ in 0..MAX_CLOCK_STEPS {
                 let Some(due) = state.world.next_deadline(at).filter(|due| *due <= end) else {
@@ -186,8 +194,12 @@ impl Cluster {
 
     /// Processes elapsed deadlines and returns the time until the next one.
     fn advance(self: &Arc<Self>) -> Option<Duration> {
-        self.update(|state| state.world.advance(Now(state.clock.now())));
-        let state = self.state.lock();
+        self.update(|state| {
+            state.deadline = Some(AWAKE);
+            state.world.advance(Now(state.clock.now()));
+        });
+        let mut state = self.state.lock();
+        state.deadline = next_deadline(&state);
         let deadline = state.deadline?;
         let nanos = deadline.0.saturating_sub(state.clock.now());
         let sleep = Duration::from_nanos(u64::try_from(nanos).unwrap_or(0));

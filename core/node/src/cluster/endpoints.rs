@@ -354,7 +354,7 @@ impl Cluster {
         session: &Session,
         request_id: u64,
         consumer: u64,
-    ) -> Result<Answered<ReadEmitterBatchOutcome>, RequestRejected> {
+    ) -> Answered<ReadEmitterBatchOutcome> {
         let parked = self.update(|state| {
             let mut endpoints = self.endpoints.lock();
             let Some(id) = endpoints
@@ -362,28 +362,22 @@ impl Cluster {
                 .get(&(session.id, consumer))
                 .copied()
             else {
-                return Ok(false);
+                return false;
             };
             if let Some(consumer) = endpoints.consumers.get_mut(&id) {
-                if !consumer.reads.is_empty() {
-                    return Err(invalid(
-                        "consumer",
-                        "this consumer already has a pending read",
-                    ));
-                }
                 consumer.reads.push(request_id);
                 self.counts.adjust_parked_reads(1);
             }
             drop(endpoints);
             let now = Now(state.clock.now());
             state.world.read(now, id, Tag(request_id));
-            Ok(true)
-        })?;
-        Ok(if parked {
+            true
+        });
+        if parked {
             Answered::Later
         } else {
             Answered::Now(read_outcome(ReadEmitterDisposition::EmitterConsumerEnded))
-        })
+        }
     }
 
     /// Withdraws a parked read. Returns false if there is none.
@@ -744,6 +738,18 @@ impl Cluster {
             } else {
                 state.world.resume_ingestor(now, domain, ingestor)
             }
+        })
+    }
+
+    /// Fails an ingestor's admitted batches with AckTimedOut. Returns `None` unless it is running.
+    pub(crate) fn time_out_batches(
+        self: &Arc<Self>,
+        domain: &str,
+        ingestor: &str,
+    ) -> Option<usize> {
+        self.update(|state| {
+            let now = Now(state.clock.now());
+            state.world.time_out_batches(now, domain, ingestor)
         })
     }
 

@@ -127,7 +127,7 @@ pub(crate) struct Cluster {
     effects: Mutex<VecDeque<Effect>>,
     /// Serializes dispatch to keep effects in order.
     dispatch_lock: Mutex<()>,
-    /// Wakes the driver when the deadline changes.
+    /// Wakes the driver for an earlier deadline.
     wake: Notify,
     /// Notified on every domain change, for requests that wait for a STOP.
     stops: Notify,

@@ -14,7 +14,7 @@ use crate::faults::InjectedReply;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SuspendBody {
+struct IngestorBody {
     domain: String,
     ingestor: String,
 }
@@ -79,13 +79,21 @@ fn parse_end_reason(name: Option<&str>) -> Result<ProducerEndReason> {
 
 impl Control {
     pub(super) fn set_suspended(&self, body: Body, suspended: bool) -> Result<Value> {
-        let SuspendBody { domain, ingestor } = body.parse()?;
+        let IngestorBody { domain, ingestor } = body.parse()?;
         if !self.cluster.suspend_ingestor(&domain, &ingestor, suspended) {
             return bad_request(format!(
                 "`{domain}` has no client ingestor `{ingestor}` that supports this action"
             ));
         }
         Ok(json!({}))
+    }
+
+    pub(super) fn time_out_batches(&self, body: Body) -> Result<Value> {
+        let IngestorBody { domain, ingestor } = body.parse()?;
+        match self.cluster.time_out_batches(&domain, &ingestor) {
+            Some(batches) => Ok(json!({ "batches": batches })),
+            None => bad_request(format!("`{domain}` has no running ingestor `{ingestor}`")),
+        }
     }
 
     pub(super) fn end_producer(&self, mut body: Body) -> Result<Value> {

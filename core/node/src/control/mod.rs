@@ -188,6 +188,7 @@ impl Control {
             "answer" => self.override_reply(body),
             "describe_otherwise" => self.override_description(body),
             "producer_frame" => self.send_producer_frame(body),
+            "ack_timeout" => self.time_out_batches(body),
             "suspend" => self.set_suspended(body, true),
             "resume" => self.set_suspended(body, false),
             _ => Err(ControlError::NoSuchAction),

@@ -1,12 +1,13 @@
 //! A running client emitter. It batches rows per relay and branch, and retains each batch until it
 //! is settled.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use bytes::Bytes;
+use nervix_wire::types::{EmitterBatchDecision, EmitterBatchReceived};
 
 use super::arrays;
 use super::branch::BranchKey;
@@ -21,7 +22,7 @@ use super::ipc;
 use super::ledger::{push_origin, select_origins, slice_origins, Ledger, Origin};
 use super::program::{self, Failures, Program, Reads, RowFailure};
 use super::relay::{fail_rows, ErrorPolicy, Failed, Outbox, RelayBatch, RelayState};
-use crate::plexus::ast::{AckMode, Emitter, Field, Flush, Window};
+use crate::plexus::ast::{AckMode, Emitter, Field, Flush};
 
 /// Batches retained in addition to the ACK window.
 const RETAINED_BATCHES: usize = 32;
@@ -32,8 +33,8 @@ const RETAINED_BYTES: usize = 32 << 20;
 /// Maximum rows per batch.
 pub(crate) const MAX_ROWS: usize = 65_536;
 
-/// The number of confirmed ACKs remembered, so that repeating one is idempotent.
-const ACK_HISTORY_LEN: usize = 1_024;
+/// The number of confirmed settlements remembered, so that repeating one is idempotent.
+const SETTLEMENT_HISTORY_LEN: usize = 1_024;
 
 /// The error code for a row that exceeds the batch size limit.
 pub(crate) const TOO_LARGE: &str = "too_large";
@@ -43,6 +44,17 @@ pub(crate) const REJECTED: &str = "rejected";
 
 /// An inlet index and a branch identity.
 type CollectorKey = (usize, Option<Vec<u8>>);
+
+/// An inlet index and a branch fingerprint.
+type LaneKey = (usize, Option<[u8; 32]>);
+
+/// The batches of one source relay and branch. The emitter's window applies to each lane.
+#[derive(Debug, Clone, Default)]
+struct Lane {
+    /// A batch keeps its place in the window across attempts.
+    in_window: u64,
+    queued: VecDeque<u64>,
+}
 
 /// An input relay.
 #[derive(Debug, Clone)]
@@ -70,31 +82,36 @@ struct Collector {
 
 /// A batch for consumers.
 #[derive(Debug, Clone)]
-pub(crate) struct OutBatch {
-    pub identity: [u8; 16],
+struct OutBatch {
+    identity: [u8; 16],
     inlet: usize,
-    pub fingerprint: Option<[u8; 32]>,
-    pub stream: Bytes,
-    pub members: u32,
-    pub execution_now: i64,
-    pub origins: Vec<Origin>,
+    fingerprint: Option<[u8; 32]>,
+    stream: Bytes,
+    members: u32,
+    execution_now: i64,
+    origins: Vec<Origin>,
     /// The source rows, if the error policy needs them after a rejection.
     rows: Option<RecordBatch>,
-    pub state: OutState,
+    attempt: Option<Attempt>,
     backoff_nanos: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OutState {
-    Ready,
-    BackingOff {
-        until: Now,
-    },
-    Out {
-        reference: [u8; 16],
-        consumer: ConsumerId,
-        deadline: Now,
-    },
+impl OutBatch {
+    fn lane(&self) -> LaneKey {
+        (self.inlet, self.fingerprint)
+    }
+
+    fn bytes(&self) -> u64 {
+        u64::try_from(self.stream.len()).unwrap_or(u64::MAX)
+    }
+}
+
+/// The assignment of a batch to a consumer.
+#[derive(Debug, Clone, Copy)]
+struct Attempt {
+    reference: [u8; 16],
+    consumer: ConsumerId,
+    deadline: Now,
 }
 
 #[derive(Debug, Clone)]
@@ -115,11 +132,13 @@ pub(crate) struct EmitterState {
     next: u64,
     retained: BTreeMap<u64, OutBatch>,
     retained_bytes: usize,
+    lanes: BTreeMap<LaneKey, Lane>,
+    /// Batches in the window that wait for a consumer with credit.
     ready: BTreeSet<u64>,
     backing_off: BTreeSet<(Now, u64)>,
     out: BTreeSet<(Now, u64)>,
     references: BTreeMap<[u8; 16], u64>,
-    confirmed: std::collections::VecDeque<([u8; 16], ConsumerId)>,
+    settled: VecDeque<([u8; 16], ConsumerId, EmitterBatchDecision)>,
     /// Keeps identities and references unique across emitters.
     seed: [u8; 32],
     attempts: u64,
@@ -128,8 +147,15 @@ pub(crate) struct EmitterState {
 /// The result of looking up a delivery reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reference {
-    Current { batch: u64, consumer: ConsumerId },
-    Confirmed { consumer: ConsumerId },
+    Current {
+        batch: u64,
+        bytes: u64,
+        consumer: ConsumerId,
+    },
+    Settled {
+        consumer: ConsumerId,
+        decision: EmitterBatchDecision,
+    },
     Stale,
 }
 
@@ -186,11 +212,12 @@ impl EmitterState {
             next: 0,
             retained: BTreeMap::new(),
             retained_bytes: 0,
+            lanes: BTreeMap::new(),
             ready: BTreeSet::new(),
             backing_off: BTreeSet::new(),
             out: BTreeSet::new(),
             references: BTreeMap::new(),
-            confirmed: std::collections::VecDeque::new(),
+            settled: VecDeque::new(),
             seed,
             attempts: 0,
         })
@@ -201,13 +228,6 @@ impl EmitterState {
             .iter()
             .filter_map(|inlet| inlet.errors.relay())
             .any(relay)
-    }
-
-    fn window(&self) -> usize {
-        match self.mode.window {
-            Window::Sequential => 1,
-            Window::Parallel(max) => usize::try_from(max).unwrap_or(usize::MAX),
-        }
     }
 
     fn has_room(&self) -> bool {
@@ -490,7 +510,6 @@ impl EmitterState {
             let number = self.next;
             self.next += 1;
             self.retained_bytes = self.retained_bytes.saturating_add(stream.len());
-            self.ready.insert(number);
             let batch = OutBatch {
                 identity: self.identity("batch", number),
                 inlet: index,
@@ -500,9 +519,16 @@ impl EmitterState {
                 execution_now: moment.time.unwrap_or(moment.now.0),
                 origins,
                 rows,
-                state: OutState::Ready,
+                attempt: None,
                 backoff_nanos: self.mode.backoff_nanos,
             };
+            let lane = self.lanes.entry(batch.lane()).or_default();
+            if lane.in_window < self.mode.window.size() {
+                lane.in_window += 1;
+                self.ready.insert(number);
+            } else {
+                lane.queued.push_back(number);
+            }
             self.retained.insert(number, batch);
         }
         Ok(())
@@ -510,118 +536,108 @@ impl EmitterState {
 
     // ---- delivering
 
-    /// Returns the next batch to deliver, if the window allows.
-    pub(crate) fn next_ready(&self) -> Option<(u64, &OutBatch)> {
-        if self.out.len() >= self.window() {
-            return None;
-        }
+    /// Returns the number and size of the next batch to assign.
+    pub(crate) fn next_ready(&self) -> Option<(u64, u64)> {
         let number = *self.ready.first()?;
-        if self.mode.window == Window::Sequential && self.retained.keys().next() != Some(&number) {
-            return None;
-        }
-        Some((number, self.retained.get(&number)?))
+        Some((number, self.retained.get(&number)?.bytes()))
     }
 
-    /// Assigns a ready batch to a consumer and returns the new delivery reference.
-    pub(crate) fn deliver(
+    /// Assigns a ready batch to a consumer, which starts its ACK TIMEOUT.
+    pub(crate) fn assign(
         &mut self,
         number: u64,
         consumer: ConsumerId,
         now: Now,
-    ) -> Option<[u8; 16]> {
+    ) -> Option<EmitterBatchReceived> {
         self.attempts += 1;
         let reference = self.identity("attempt", self.attempts);
         let deadline = now.after(self.mode.ack_timeout_nanos);
         let batch = self.retained.get_mut(&number)?;
-        batch.state = OutState::Out {
+        let source_relay = self.inlets.get(batch.inlet)?.relay.clone();
+        batch.attempt = Some(Attempt {
             reference,
             consumer,
             deadline,
-        };
+        });
         self.ready.remove(&number);
         self.out.insert((deadline, number));
         self.references.insert(reference, number);
-        Some(reference)
-    }
-
-    pub(crate) fn batch(&self, number: u64) -> Option<&OutBatch> {
-        self.retained.get(&number)
-    }
-
-    pub(crate) fn source_relay(&self, batch: &OutBatch) -> &str {
-        self.inlets
-            .get(batch.inlet)
-            .map_or("", |inlet| inlet.relay.as_str())
+        Some(EmitterBatchReceived {
+            identity: batch.identity,
+            reference,
+            source_relay,
+            branch_fingerprint: batch.fingerprint,
+            batch: batch.stream.clone(),
+            members: batch.members,
+            execution_now_unix_nanos: batch.execution_now,
+        })
     }
 
     pub(crate) fn reference(&self, reference: &[u8; 16]) -> Reference {
-        if let Some(batch) = self.references.get(reference) {
-            if let Some(OutState::Out { consumer, .. }) =
-                self.retained.get(batch).map(|batch| batch.state)
-            {
-                return Reference::Current {
-                    batch: *batch,
-                    consumer,
-                };
-            }
-        }
-        self.confirmed
-            .iter()
-            .find(|(known, _)| known == reference)
-            .map_or(Reference::Stale, |(_, consumer)| Reference::Confirmed {
-                consumer: *consumer,
+        let current = self.references.get(reference).and_then(|number| {
+            let batch = self.retained.get(number)?;
+            Some(Reference::Current {
+                batch: *number,
+                bytes: batch.bytes(),
+                consumer: batch.attempt?.consumer,
             })
+        });
+        let settled = || {
+            let &(_, consumer, decision) =
+                self.settled.iter().find(|(known, ..)| known == reference)?;
+            Some(Reference::Settled { consumer, decision })
+        };
+        current.or_else(settled).unwrap_or(Reference::Stale)
+    }
+
+    /// Remembers a settlement, so that the consumer can repeat it.
+    pub(crate) fn remember(
+        &mut self,
+        reference: [u8; 16],
+        consumer: ConsumerId,
+        decision: EmitterBatchDecision,
+    ) {
+        if self.settled.len() == SETTLEMENT_HISTORY_LEN {
+            self.settled.pop_front();
+        }
+        self.settled.push_back((reference, consumer, decision));
     }
 
     /// Invalidates a batch's reference. Returns its consumer and its size in bytes.
-    fn reclaim(&mut self, number: u64) -> Option<(ConsumerId, u64)> {
+    fn end_attempt(&mut self, number: u64) -> Option<(ConsumerId, u64)> {
         let batch = self.retained.get_mut(&number)?;
-        let OutState::Out {
-            reference,
-            consumer,
-            deadline,
-        } = batch.state
-        else {
-            return None;
-        };
-        batch.state = OutState::Ready;
-        self.references.remove(&reference);
-        self.out.remove(&(deadline, number));
-        self.ready.insert(number);
-        Some((
-            consumer,
-            u64::try_from(batch.stream.len()).unwrap_or(u64::MAX),
-        ))
+        let attempt = batch.attempt.take()?;
+        self.references.remove(&attempt.reference);
+        self.out.remove(&(attempt.deadline, number));
+        Some((attempt.consumer, batch.bytes()))
     }
 
+    /// Removes a settled batch, and passes its place in the window on.
     fn remove(&mut self, number: u64) -> Option<OutBatch> {
-        self.reclaim(number);
-        self.ready.remove(&number);
+        self.end_attempt(number);
         let batch = self.retained.remove(&number)?;
         self.retained_bytes = self.retained_bytes.saturating_sub(batch.stream.len());
+        if let Some(lane) = self.lanes.get_mut(&batch.lane()) {
+            if let Some(next) = lane.queued.pop_front() {
+                self.ready.insert(next);
+            } else if lane.in_window > 1 {
+                lane.in_window -= 1;
+            } else {
+                self.lanes.remove(&batch.lane());
+            }
+        }
         Some(batch)
     }
 
-    pub(crate) fn acknowledge(
-        &mut self,
-        number: u64,
-        reference: [u8; 16],
-        consumer: ConsumerId,
-        now: Now,
-        ledger: &mut Ledger,
-    ) {
+    pub(crate) fn acknowledge(&mut self, number: u64, now: Now, ledger: &mut Ledger) {
         if let Some(batch) = self.remove(number) {
-            if self.confirmed.len() == ACK_HISTORY_LEN {
-                self.confirmed.pop_front();
-            }
-            self.confirmed.push_back((reference, consumer));
             ledger.acknowledge(now, &batch.origins);
         }
     }
 
-    /// Schedules redelivery with exponential backoff.
+    /// Ends a batch's attempt, and schedules the next one with exponential backoff.
     pub(crate) fn retry(&mut self, number: u64, now: Now) {
-        self.reclaim(number);
+        self.end_attempt(number);
         let Some(batch) = self.retained.get_mut(&number) else {
             return;
         };
@@ -630,8 +646,6 @@ impl EmitterState {
             .backoff_nanos
             .saturating_mul(2)
             .min(self.mode.max_backoff_nanos);
-        batch.state = OutState::BackingOff { until };
-        self.ready.remove(&number);
         self.backing_off.insert((until, number));
     }
 
@@ -679,45 +693,38 @@ impl EmitterState {
         }
     }
 
-    /// Reclaims timed-out deliveries. Returns the consumer and size of each.
+    /// Ends timed-out attempts and elapsed backoffs. Returns each attempt's consumer and size.
     pub(crate) fn expire(&mut self, now: Now) -> Vec<(ConsumerId, u64)> {
         let mut expired = Vec::new();
         while let Some((deadline, number)) = self.out.first().copied() {
             if deadline > now {
                 break;
             }
-            match self.reclaim(number) {
-                Some(is_selected) => expired.push(is_selected),
-                None => {
-                    self.out.remove(&(deadline, number));
-                }
-            }
+            self.out.pop_first();
+            expired.extend(self.end_attempt(number));
+            self.retry(number, deadline);
         }
         while let Some((until, number)) = self.backing_off.first().copied() {
             if until > now {
                 break;
             }
-            self.backing_off.remove(&(until, number));
-            if let Some(batch) = self.retained.get_mut(&number) {
-                batch.state = OutState::Ready;
-                self.ready.insert(number);
-            }
+            self.backing_off.pop_first();
+            self.ready.insert(number);
         }
         expired
     }
 
-    /// Reclaims all of a consumer's deliveries.
+    /// Ends all of a consumer's attempts. Their batches are ready at once.
     pub(crate) fn revoke(&mut self, consumer: ConsumerId) {
-        let outstanding: Vec<u64> = self
+        let assigned: Vec<u64> = self
             .retained
             .iter()
-            .filter(|(_, batch)| {
-                matches!(batch.state, OutState::Out { consumer: holder, .. } if holder == consumer)
-            })
+            .filter(|(_, batch)| batch.attempt.is_some_and(|it| it.consumer == consumer))
             .map(|(number, _)| *number)
             .collect();
-        for number in outstanding {
-            self.reclaim(number);
+        for number in assigned {
+            self.end_attempt(number);
+            self.ready.insert(number);
         }
     }
 
@@ -738,14 +745,11 @@ impl EmitterState {
             .map(|(deadline, _)| *deadline)
     }
 
-    /// Returns the origins of all remaining rows.
-    pub(crate) fn into_origins(self) -> Vec<Origin> {
-        let collected = self
-            .collectors
-            .into_values()
-            .flat_map(|collector| collector.origins);
-        let retained = self.retained.into_values().flat_map(|batch| batch.origins);
-        collected.chain(retained).collect()
+    /// Returns the origins of all unsettled rows.
+    pub(crate) fn origins(&self) -> impl Iterator<Item = &[Origin]> {
+        let collected = self.collectors.values().map(|it| it.origins.as_slice());
+        let retained = self.retained.values().map(|it| it.origins.as_slice());
+        collected.chain(retained)
     }
 
     #[cfg(test)]
@@ -759,9 +763,9 @@ impl EmitterState {
             .sum();
         let (mut queued_rows, mut out) = (0, 0);
         for batch in self.retained.values() {
-            let counter = match batch.state {
-                OutState::Out { .. } => &mut out,
-                _ => &mut queued_rows,
+            let counter = match batch.attempt {
+                Some(_) => &mut out,
+                None => &mut queued_rows,
             };
             *counter += rows(&batch.origins);
         }

@@ -422,7 +422,7 @@ impl World {
                 disposition,
             });
         } else if let Some((_, flow)) = self.flow_of_producer(producer) {
-            flow.submit(now, producer, tag, batch);
+            flow.submit(producer, tag, batch);
         }
         self.run_until_idle(now);
     }
@@ -437,7 +437,7 @@ impl World {
         closing
     }
 
-    /// Drops the producer of a lost session. Its batches are still processed, without outcomes.
+    /// Drops the producer of a lost session. Its admitted batches are still processed.
     pub(crate) fn abandon_producer(&mut self, now: Now, producer: ProducerId) {
         if let Some((_, flow)) = self.flow_of_producer(producer) {
             flow.ledger.abandon_producer(producer);
@@ -517,10 +517,9 @@ impl World {
         if !limits_are_valid(*batches, *bytes) || *bytes < max_batch_bytes {
             return refuse(
                 EmitterOpenRefusal::InvalidLimits,
-                format!(
-                    "credit is 1 to {MAX_CREDIT_BATCHES} batches and {max_batch_bytes} to \
-                     {MAX_SESSION_BYTES} bytes: one batch must fit"
-                ),
+                // A server's refusal names no size either.
+                "the credit is out of range, or cannot hold the emitter's largest batch"
+                    .to_string(),
             );
         }
         let open = self.flows().flat_map(|flow| {
@@ -691,6 +690,20 @@ impl World {
             .is_some_and(|flow| flow.suspend(ingestor, suspended));
         self.run_until_idle(now);
         found
+    }
+
+    /// Fails an ingestor's admitted batches with AckTimedOut, and returns their count.
+    pub(crate) fn time_out_batches(
+        &mut self,
+        now: Now,
+        domain: &str,
+        ingestor: &str,
+    ) -> Option<usize> {
+        let flow = self.domains.get_mut(domain)?.flow.as_mut()?;
+        flow.ingestor(ingestor)?;
+        let count = flow.ledger.expire_ingestor(ingestor);
+        self.run_until_idle(now);
+        Some(count)
     }
 
     /// Injects a refusal for the next open of this ingestor.

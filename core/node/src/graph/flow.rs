@@ -19,14 +19,16 @@ use super::failure::Failure;
 use super::ids::{ConsumerId, Now, Opener, ProducerId, Tag};
 use super::ingest::{IngestorState, Moment};
 use super::ipc::{self, DefectKind};
-use super::ledger::{not_admitted, slice_origins, Ledger, Origin};
+use super::ledger::{not_admitted, slice_origins, Ledger, Origin, Queued};
 use super::relay::{Outbox, RelayBatch, RelayState, MAX_WAITING_BYTES};
 use super::state::Materialized;
-use crate::plexus::ast::{Kind, Model, Window};
+use crate::plexus::ast::{Kind, Model};
 use nervix_wire::types::SubmissionRefusal;
 
 /// Maximum rows per submitted batch.
 pub(crate) const MAX_BATCH_ROWS: usize = 65_536;
+
+const SUSPENDED: &str = "the ingestor is suspended";
 
 #[derive(Debug, Clone)]
 pub(crate) struct Consumer {
@@ -37,7 +39,9 @@ pub(crate) struct Consumer {
     outstanding_batches: u64,
     outstanding_bytes: u64,
     reads: VecDeque<Tag>,
-    /// The sequence number of its last delivery.
+    /// Attempts that were assigned but not read. Expired ones stay, as on a server.
+    unread: VecDeque<EmitterBatchReceived>,
+    /// The sequence number of its last assignment.
     served: u64,
 }
 
@@ -51,8 +55,14 @@ impl Consumer {
             outstanding_batches: 0,
             outstanding_bytes: 0,
             reads: VecDeque::new(),
+            unread: VecDeque::new(),
             served: 0,
         }
+    }
+
+    fn has_credit(&self, bytes: u64) -> bool {
+        self.outstanding_batches < self.granted_batches
+            && self.outstanding_bytes.saturating_add(bytes) <= self.granted_bytes
     }
 
     fn return_credit(&mut self, bytes: u64) {
@@ -71,7 +81,7 @@ pub(crate) struct Flow {
     ingestors: BTreeMap<String, IngestorState>,
     emitters: BTreeMap<String, EmitterState>,
     consumers: BTreeMap<ConsumerId, Consumer>,
-    /// Batches handed out so far.
+    /// Attempts assigned so far.
     served: u64,
     /// Emitters set up so far.
     emitters_started: u64,
@@ -281,7 +291,9 @@ impl Flow {
                 }
             }
         }
-        self.ledger.mark_lost(&state.into_origins(), message);
+        for origins in state.origins() {
+            self.ledger.mark_lost(origins, message);
+        }
         let readers: Vec<ConsumerId> = self
             .consumers
             .iter()
@@ -412,13 +424,15 @@ impl Flow {
                     producer,
                     admission,
                 });
+                self.ledger
+                    .refuse_queued(producer, SubmissionRefusal::Suspended, SUSPENDED);
             }
         }
         true
     }
 
-    pub(crate) fn submit(&mut self, now: Now, id: ProducerId, tag: Tag, stream: &[u8]) {
-        match self.admit(now, id, tag, stream) {
+    pub(crate) fn submit(&mut self, id: ProducerId, tag: Tag, stream: &[u8]) {
+        match self.enqueue(id, tag, stream) {
             Ok(()) => (),
             Err((refusal, message)) => {
                 self.ledger.answer(id, tag, not_admitted(refusal), message);
@@ -433,9 +447,9 @@ impl Flow {
         }
     }
 
-    fn admit(
+    /// Validates a batch and queues it for the ingestor's window.
+    fn enqueue(
         &mut self,
-        now: Now,
         id: ProducerId,
         tag: Tag,
         stream: &[u8],
@@ -465,67 +479,76 @@ impl Flow {
                 ),
             ));
         }
-        let name = producer.ingestor.clone();
-        let Some(ingestor) = self.ingestors.get_mut(&name) else {
+        let Some(ingestor) = self.ingestors.get(&producer.ingestor) else {
             return refuse(SubmissionRefusal::ProducerEnded, "the ingestor is gone");
         };
         if ingestor.suspended {
-            return refuse(SubmissionRefusal::Suspended, "the ingestor is suspended");
-        }
-        let window = match ingestor.mode.window {
-            Window::Sequential => 1,
-            Window::Parallel(max) => max,
-        };
-        if self.ledger.counts(&name).outstanding_batches >= window {
-            return refuse(
-                SubmissionRefusal::Busy,
-                "as many batches are outstanding as the ingestor's window lets in",
-            );
-        }
-        // Rows of timed-out batches stay queued, and would pile up in front of a full relay.
-        let held_back = ingestor
-            .relays()
-            .filter_map(|relay| self.relays.get(relay))
-            .any(|relay| relay.waiting_bytes >= MAX_WAITING_BYTES);
-        if held_back {
-            return refuse(SubmissionRefusal::Busy, "the ingestor's relay is full");
+            return refuse(SubmissionRefusal::Suspended, SUSPENDED);
         }
         let batch = ipc::read_batch(&ingestor.fields, &ingestor.schema, MAX_BATCH_ROWS, stream)
             .map_err(|defect| (refusal_for(defect.kind), defect.message))?;
-        let moment = Moment {
-            now,
-            time: match &self.clock {
-                Some(clock) => clock.logical_time_at(now),
-                None => Some(now.0),
-            },
-        };
-        let admission = match &self.clock {
-            None => Admission::All,
-            Some(clock) => clock
-                .admission_window(now)
-                .map_or(Admission::Nothing, Admission::Near),
-        };
-        let timeout = ingestor.mode.ack_timeout_nanos;
-        let submission = self.ledger.admit(now, id, &name, tag, bytes, timeout);
-        let mut outbox = Outbox::new();
-        let result = ingestor.route_batch(
-            &batch,
-            submission,
-            admission,
-            moment,
-            &mut self.ledger,
-            &mut outbox,
-        );
-        let initial_share = [Origin {
-            submission: Some(submission),
-            rows: 1,
-        }];
-        match result {
-            Ok(()) => self.ledger.acknowledge(now, &initial_share),
-            Err(message) => self.ledger.reject(&initial_share, &message),
-        }
-        self.forward(outbox);
+        self.ledger.enqueue(Queued {
+            producer: id,
+            tag,
+            bytes,
+            batch,
+        });
         Ok(())
+    }
+
+    /// Admits the next queued batch of each ingestor that has room. Returns whether any was.
+    fn admit(&mut self, moment: Moment, outbox: &mut Outbox) -> bool {
+        let mut progressed = false;
+        for (name, ingestor) in &mut self.ingestors {
+            // Rows of timed-out batches stay queued, and would pile up in front of a full relay.
+            let held_back = ingestor
+                .relays()
+                .filter_map(|relay| self.relays.get(relay))
+                .any(|relay| relay.waiting_bytes >= MAX_WAITING_BYTES);
+            if held_back {
+                continue;
+            }
+            let Some((submission, batch)) = self.ledger.admit(moment.now, name, ingestor.mode)
+            else {
+                continue;
+            };
+            progressed = true;
+            let admission = match &self.clock {
+                None => Admission::All,
+                Some(clock) => clock
+                    .admission_window(moment.now)
+                    .map_or(Admission::Nothing, Admission::Near),
+            };
+            let ledger = &mut self.ledger;
+            let initial_share = [Origin {
+                submission: Some(submission),
+                rows: 1,
+            }];
+            match ingestor.route_batch(&batch, submission, admission, moment, ledger, outbox) {
+                Ok(()) => ledger.acknowledge(moment.now, &initial_share),
+                Err(message) => ledger.reject(&initial_share, &message),
+            }
+        }
+        progressed
+    }
+
+    /// Fails submissions that have been inactive for their ACK TIMEOUT. Waiting for an attached
+    /// emitter, or for room in a relay that it reads, counts as activity.
+    fn expire_submissions(&mut self, now: Now) {
+        if self.ledger.next_deadline().is_none_or(|due| due > now) {
+            return;
+        }
+        for origins in self.emitters.values().flat_map(EmitterState::origins) {
+            self.ledger.keep_alive(now, origins);
+        }
+        for relay in self.relays.values().filter(|relay| relay.attached > 0) {
+            let entered = relay.entered.iter().map(AsRef::as_ref);
+            let waiting = relay.waiting.iter().filter(|_| !relay.has_room());
+            for batch in entered.chain(waiting) {
+                self.ledger.keep_alive(now, &batch.origins);
+            }
+        }
+        self.ledger.expire(now);
     }
 
     fn forward(&mut self, outbox: Outbox) {
@@ -619,18 +642,26 @@ impl Flow {
                 "a rejection has a reason of 1 to 1024 bytes, and nothing else has one",
             );
         }
-        let batch = match emitter.reference(&reference) {
-            Reference::Current { batch, consumer } if consumer == id => batch,
-            Reference::Confirmed { consumer } if consumer == id => {
-                return match decision {
-                    EmitterBatchDecision::Ack => (EmitterSettlement::Confirmed, ""),
-                    _ => (
+        let (batch, bytes) = match emitter.reference(&reference) {
+            Reference::Current {
+                batch,
+                bytes,
+                consumer,
+            } if consumer == id => (batch, bytes),
+            Reference::Settled {
+                consumer,
+                decision: earlier,
+            } if consumer == id => {
+                return if decision == earlier {
+                    (EmitterSettlement::Confirmed, "")
+                } else {
+                    (
                         EmitterSettlement::StaleReference,
-                        "the batch was already acknowledged",
-                    ),
+                        "the attempt was already settled with another decision",
+                    )
                 }
             }
-            Reference::Current { .. } | Reference::Confirmed { .. } => {
+            Reference::Current { .. } | Reference::Settled { .. } => {
                 return (
                     EmitterSettlement::WrongConsumer,
                     "the batch was delivered to another consumer",
@@ -643,13 +674,11 @@ impl Flow {
                 )
             }
         };
-        let bytes = emitter.batch(batch).map_or(0, |batch| batch.stream.len());
-        consumer.return_credit(u64::try_from(bytes).unwrap_or(u64::MAX));
+        consumer.return_credit(bytes);
+        emitter.remember(reference, id, decision);
         let mut outbox = Outbox::new();
         match decision {
-            EmitterBatchDecision::Ack => {
-                emitter.acknowledge(batch, reference, id, now, &mut self.ledger);
-            }
+            EmitterBatchDecision::Ack => emitter.acknowledge(batch, now, &mut self.ledger),
             EmitterBatchDecision::Retry => emitter.retry(batch, now),
             EmitterBatchDecision::Reject => {
                 emitter.reject(batch, reason, moment, &mut self.ledger, &mut outbox);
@@ -682,7 +711,7 @@ impl Flow {
         states: &mut BTreeMap<String, Materialized>,
     ) {
         let moment = self.moment(now);
-        self.ledger.expire(now);
+        self.expire_submissions(now);
         for emitter in self.emitters.values_mut() {
             for (consumer, bytes) in emitter.expire(now) {
                 if let Some(consumer) = self.consumers.get_mut(&consumer) {
@@ -695,18 +724,19 @@ impl Flow {
             ingestor.flush_due(moment.time, &mut outbox);
         }
         loop {
-            let mut progressed = !outbox.is_empty();
+            let mut progressed = self.admit(moment, &mut outbox) || !outbox.is_empty();
             self.forward(std::mem::take(&mut outbox));
             progressed |= self.fill_relays(moment, readers, states);
             for emitter in self.emitters.values_mut() {
                 progressed |= emitter.collect(&self.relays, moment, &mut self.ledger, &mut outbox);
             }
             self.trim();
-            progressed |= self.deliver(now);
+            progressed |= self.assign(now);
             if !progressed {
-                return;
+                break;
             }
         }
+        self.answer_reads();
     }
 
     /// Moves waiting batches into relays that have capacity.
@@ -752,54 +782,46 @@ impl Flow {
         progressed
     }
 
-    /// Delivers batches to pending reads, longest-waiting consumer first.
-    fn deliver(&mut self, now: Now) -> bool {
+    /// Assigns ready batches in turn to the consumers that have credit, reading or not.
+    fn assign(&mut self, now: Now) -> bool {
         let mut progressed = false;
         for (name, emitter) in &mut self.emitters {
-            while let Some((number, batch)) = emitter.next_ready() {
-                let bytes = u64::try_from(batch.stream.len()).unwrap_or(u64::MAX);
-                let reader = self
+            while let Some((number, bytes)) = emitter.next_ready() {
+                let next = self
                     .consumers
                     .iter_mut()
-                    .filter(|(_, consumer)| {
-                        consumer.emitter == *name
-                            && !consumer.reads.is_empty()
-                            && consumer.outstanding_batches < consumer.granted_batches
-                            && consumer.outstanding_bytes.saturating_add(bytes)
-                                <= consumer.granted_bytes
-                    })
+                    .filter(|(_, consumer)| consumer.emitter == *name && consumer.has_credit(bytes))
                     .min_by_key(|(_, consumer)| consumer.served);
-                let Some((id, consumer)) = reader else {
+                let Some((id, consumer)) = next else {
                     break;
                 };
-                let Some(tag) = consumer.reads.pop_front() else {
-                    break;
-                };
-                let Some(reference) = emitter.deliver(number, *id, now) else {
+                let Some(attempt) = emitter.assign(number, *id, now) else {
                     break;
                 };
                 self.served += 1;
                 consumer.served = self.served;
                 consumer.outstanding_batches += 1;
                 consumer.outstanding_bytes += bytes;
-                let received = emitter.batch(number).map(|batch| EmitterBatchReceived {
-                    identity: batch.identity,
-                    reference,
-                    source_relay: emitter.source_relay(batch).to_string(),
-                    branch_fingerprint: batch.fingerprint,
-                    batch: batch.stream.clone(),
-                    members: batch.members,
-                    execution_now_unix_nanos: batch.execution_now,
-                });
-                self.ledger.effects.push(Effect::Read {
-                    consumer: *id,
-                    tag,
-                    received,
-                });
+                consumer.unread.push_back(attempt);
                 progressed = true;
             }
         }
         progressed
+    }
+
+    /// Answers each consumer's pending reads in order.
+    fn answer_reads(&mut self) {
+        for (id, consumer) in &mut self.consumers {
+            let count = consumer.reads.len().min(consumer.unread.len());
+            let reads = consumer.reads.drain(..count);
+            for (tag, attempt) in reads.zip(consumer.unread.drain(..count)) {
+                self.ledger.effects.push(Effect::Read {
+                    consumer: *id,
+                    tag,
+                    received: Some(attempt),
+                });
+            }
+        }
     }
 
     /// Returns when `pump` should next be called.

@@ -2,8 +2,9 @@
 //! submission until every attached emitter has settled it. Each submission gets exactly one
 //! outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use arrow_array::RecordBatch;
 use nervix_wire::types::{
     ErrorClass, NodeRef, NoticeError, OutcomeUncertainty, ProcessingFailure, ProducerEndReason,
     SubmissionDisposition, SubmissionFailed, SubmissionNotAdmitted, SubmissionOutcomeUnknown,
@@ -14,6 +15,7 @@ use super::effects::Effect;
 use super::emit::{REJECTED, TOO_LARGE};
 use super::ids::{Now, Opener, ProducerId, Tag};
 use super::ingest::VALIDATION;
+use crate::plexus::ast::AckMode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SubmissionId(u64);
@@ -80,12 +82,29 @@ pub(crate) fn select_origins(
     selected
 }
 
-/// An ingestor's outstanding work.
+/// An ingestor's outstanding work, which includes the batches that wait for its window.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SourceCounts {
     pub outstanding_batches: u64,
     pub outstanding_bytes: u64,
     pub admitted_batches: u64,
+}
+
+/// A valid batch that holds credit but is not admitted yet.
+#[derive(Debug, Clone)]
+pub(crate) struct Queued {
+    pub producer: ProducerId,
+    pub tag: Tag,
+    pub bytes: u64,
+    pub batch: RecordBatch,
+}
+
+/// The state of one ingestor.
+#[derive(Debug, Clone, Default)]
+struct Source {
+    counts: SourceCounts,
+    in_window: u64,
+    queue: VecDeque<Queued>,
 }
 
 #[derive(Debug, Clone)]
@@ -125,7 +144,7 @@ pub(crate) struct Ledger {
     newest: u64,
     submissions: BTreeMap<SubmissionId, Submission>,
     producers: BTreeMap<ProducerId, Producer>,
-    sources: BTreeMap<String, SourceCounts>,
+    sources: BTreeMap<String, Source>,
     pub effects: Vec<Effect>,
 }
 
@@ -168,7 +187,9 @@ impl Ledger {
     }
 
     pub(crate) fn counts(&self, ingestor: &str) -> SourceCounts {
-        self.sources.get(ingestor).copied().unwrap_or_default()
+        self.sources
+            .get(ingestor)
+            .map_or_else(SourceCounts::default, |source| source.counts)
     }
 
     pub(crate) fn close_producer(&mut self, id: ProducerId) -> bool {
@@ -194,8 +215,13 @@ impl Ledger {
         }
     }
 
+    /// Forgets a producer and its queued batches. Its admitted batches are still processed.
     pub(crate) fn abandon_producer(&mut self, id: ProducerId) {
-        self.producers.remove(&id);
+        if let Some(producer) = self.producers.remove(&id) {
+            for queued in self.dequeue_all(&producer.ingestor, id) {
+                self.release(&producer.ingestor, id, queued.bytes);
+            }
+        }
     }
 
     /// Resolves a producer's outstanding submissions, then ends it.
@@ -218,6 +244,7 @@ impl Ledger {
         for submission in outstanding {
             self.resolve(submission, unknown_outcome(cause), message);
         }
+        self.refuse_queued(id, SubmissionRefusal::ProducerEnded, message);
         if self.producers.remove(&id).is_some() {
             self.effects.push(Effect::ProducerEnded {
                 producer: id,
@@ -244,39 +271,89 @@ impl Ledger {
         });
     }
 
-    /// Admits a submission with one share, which the caller releases after adding the rows' shares.
+    /// Queues a batch for the ingestor's window, and takes its credit.
+    pub(crate) fn enqueue(&mut self, queued: Queued) {
+        let Some(producer) = self.producers.get_mut(&queued.producer) else {
+            return;
+        };
+        producer.outstanding_batches += 1;
+        producer.outstanding_bytes += queued.bytes;
+        let source = self.sources.entry(producer.ingestor.clone()).or_default();
+        source.counts.outstanding_batches += 1;
+        source.counts.outstanding_bytes += queued.bytes;
+        source.queue.push_back(queued);
+    }
+
+    /// Admits an ingestor's oldest queued batch if its window allows. The submission has one share,
+    /// which the caller releases after adding the rows' shares.
     pub(crate) fn admit(
         &mut self,
         now: Now,
-        producer: ProducerId,
         ingestor: &str,
-        tag: Tag,
-        bytes: u64,
-        ack_timeout_nanos: u64,
-    ) -> SubmissionId {
+        mode: AckMode,
+    ) -> Option<(SubmissionId, RecordBatch)> {
+        let source = self
+            .sources
+            .get_mut(ingestor)
+            .filter(|source| source.in_window < mode.window.size())?;
+        let queued = source.queue.pop_front()?;
+        source.in_window += 1;
+        source.counts.admitted_batches += 1;
         self.newest += 1;
         let id = SubmissionId(self.newest);
         self.submissions.insert(
             id,
             Submission {
                 ingestor: ingestor.to_string(),
-                producer,
-                tag,
-                bytes,
+                producer: queued.producer,
+                tag: queued.tag,
+                bytes: queued.bytes,
                 pending: 1,
                 progress: now,
-                ack_timeout_nanos,
+                ack_timeout_nanos: mode.ack_timeout_nanos,
             },
         );
-        let source = self.sources.entry(ingestor.to_string()).or_default();
-        source.admitted_batches += 1;
-        source.outstanding_batches += 1;
-        source.outstanding_bytes += bytes;
-        if let Some(producer) = self.producers.get_mut(&producer) {
-            producer.outstanding_batches += 1;
-            producer.outstanding_bytes += bytes;
+        Some((id, queued.batch))
+    }
+
+    fn dequeue_all(&mut self, ingestor: &str, producer: ProducerId) -> VecDeque<Queued> {
+        let Some(source) = self.sources.get_mut(ingestor) else {
+            return VecDeque::new();
+        };
+        let (removed, kept) = std::mem::take(&mut source.queue)
+            .into_iter()
+            .partition(|queued| queued.producer == producer);
+        source.queue = kept;
+        removed
+    }
+
+    /// Refuses a producer's queued batches.
+    pub(crate) fn refuse_queued(
+        &mut self,
+        id: ProducerId,
+        refusal: SubmissionRefusal,
+        message: &str,
+    ) {
+        let Some(ingestor) = self.producer(id).map(|producer| producer.ingestor.clone()) else {
+            return;
+        };
+        for queued in self.dequeue_all(&ingestor, id) {
+            self.release(&ingestor, id, queued.bytes);
+            self.answer(id, queued.tag, not_admitted(refusal), message);
+            self.finish_drained(id);
         }
-        id
+    }
+
+    /// Returns the credit of one batch.
+    fn release(&mut self, ingestor: &str, producer: ProducerId, bytes: u64) {
+        if let Some(Source { counts, .. }) = self.sources.get_mut(ingestor) {
+            counts.outstanding_batches = counts.outstanding_batches.saturating_sub(1);
+            counts.outstanding_bytes = counts.outstanding_bytes.saturating_sub(bytes);
+        }
+        if let Some(producer) = self.producers.get_mut(&producer) {
+            producer.outstanding_batches = producer.outstanding_batches.saturating_sub(1);
+            producer.outstanding_bytes = producer.outstanding_bytes.saturating_sub(bytes);
+        }
     }
 
     /// Adds `times` shares for each row.
@@ -343,22 +420,40 @@ impl Ledger {
         }
     }
 
-    /// Fails submissions that made no progress within the ACK timeout.
+    /// Restarts the ACK TIMEOUT of these rows' submissions.
+    pub(crate) fn keep_alive(&mut self, now: Now, origins: &[Origin]) {
+        for id in origins.iter().filter_map(|origin| origin.submission) {
+            if let Some(submission) = self.submissions.get_mut(&id) {
+                submission.progress = now;
+            }
+        }
+    }
+
+    /// Fails submissions that made no progress within the ACK TIMEOUT.
     pub(crate) fn expire(&mut self, now: Now) {
+        self.time_out(|submission| submission.deadline() <= now);
+    }
+
+    /// Fails an ingestor's admitted submissions as timed out, and returns their count.
+    pub(crate) fn expire_ingestor(&mut self, ingestor: &str) -> usize {
+        self.time_out(|submission| submission.ingestor == ingestor)
+    }
+
+    fn time_out(&mut self, is_expired: impl Fn(&Submission) -> bool) -> usize {
         let expired: Vec<SubmissionId> = self
             .submissions
             .iter()
-            .filter(|(_, submission)| submission.deadline() <= now)
+            .filter(|(_, submission)| is_expired(submission))
             .map(|(id, _)| *id)
             .collect();
-        for id in expired {
+        for id in &expired {
             self.resolve(
-                id,
+                *id,
                 failed(ProcessingFailure::AckTimedOut),
-                "the rows were not acknowledged within the ACK TIMEOUT: check that a consumer \
-                 reads the emitter",
+                "the rows made no progress within the ingestor's ACK TIMEOUT",
             );
         }
+        expired.len()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Now> {
@@ -370,16 +465,13 @@ impl Ledger {
             return;
         };
         if let Some(source) = self.sources.get_mut(&submission.ingestor) {
-            source.outstanding_batches = source.outstanding_batches.saturating_sub(1);
-            source.outstanding_bytes = source.outstanding_bytes.saturating_sub(submission.bytes);
+            source.in_window = source.in_window.saturating_sub(1);
         }
-        let Some(producer) = self.producers.get_mut(&submission.producer) else {
-            return;
-        };
-        producer.outstanding_batches = producer.outstanding_batches.saturating_sub(1);
-        producer.outstanding_bytes = producer.outstanding_bytes.saturating_sub(submission.bytes);
-        self.answer(submission.producer, submission.tag, disposition, message);
-        self.finish_drained(submission.producer);
+        self.release(&submission.ingestor, submission.producer, submission.bytes);
+        if self.producers.contains_key(&submission.producer) {
+            self.answer(submission.producer, submission.tag, disposition, message);
+            self.finish_drained(submission.producer);
+        }
     }
 
     /// Resolves an ingestor's submissions and ends its producers.
@@ -407,6 +499,11 @@ impl Ledger {
     /// Whether every submission has its outcome.
     pub(crate) fn is_settled(&self) -> bool {
         self.submissions.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn queued(&self) -> impl Iterator<Item = &Queued> {
+        self.sources.values().flat_map(|source| &source.queue)
     }
 
     /// Returns the total number of pending shares.

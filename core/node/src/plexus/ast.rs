@@ -147,6 +147,16 @@ pub(crate) enum Window {
     Parallel(u64),
 }
 
+impl Window {
+    /// Returns the most batches in process at once.
+    pub(crate) fn size(self) -> u64 {
+        match self {
+            Self::Sequential => 1,
+            Self::Parallel(max) => max,
+        }
+    }
+}
+
 /// `MODE ACK …`: how much may be unacknowledged at once, for how long, and how retries wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AckMode {

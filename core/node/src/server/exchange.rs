@@ -234,7 +234,9 @@ impl Reader {
             });
             lane
         };
-        let (ordered, batches) = (lane(), lane());
+        let ordered = lane();
+        let batches = lane();
+        let reads = lane();
         let end = loop {
             let incoming = tokio::select! {
                 biased;
@@ -255,6 +257,7 @@ impl Reader {
                         match order(&request) {
                             RequestQueue::Commands => drop(ordered.send((request_id, request))),
                             RequestQueue::Batches => drop(batches.send((request_id, request))),
+                            RequestQueue::Reads => drop(reads.send((request_id, request))),
                             RequestQueue::None => {
                                 let (cluster, session) =
                                     (self.cluster.clone(), self.session.clone());
@@ -286,7 +289,7 @@ impl Reader {
         }
         match end {
             CallEnd::EndStream => {
-                drop((ordered, batches));
+                drop((ordered, batches, reads));
                 while requests.join_next().await.is_some() {}
                 outbox.finish(
                     Finish::Status {
@@ -506,6 +509,8 @@ enum RequestQueue {
     Commands,
     /// After earlier batches. Closing a producer also uses this queue.
     Batches,
+    /// After earlier reads have reached their consumers. It does not wait for their replies.
+    Reads,
     None,
 }
 
@@ -523,6 +528,7 @@ fn order(request: &ClientRequest) -> RequestQueue {
         ClientRequest::SubmitBatchRequest(_) | ClientRequest::CloseIngestorRequest(_) => {
             RequestQueue::Batches
         }
+        ClientRequest::ReadEmitterBatchRequest(_) => RequestQueue::Reads,
         _ => RequestQueue::None,
     }
 }
@@ -656,13 +662,8 @@ fn handle(
             return response.map(|outcome| ReplyBody::CloseIngestorOutcome(outcome).into());
         }
         ClientRequest::ReadEmitterBatchRequest(request) => {
-            match cluster.read_emitter(session, request_id, request.consumer) {
-                Ok(response) => {
-                    return response
-                        .map(|outcome| ReplyBody::ReadEmitterBatchOutcome(outcome).into())
-                }
-                Err(rejected) => Err(rejected),
-            }
+            let response = cluster.read_emitter(session, request_id, request.consumer);
+            return response.map(|outcome| ReplyBody::ReadEmitterBatchOutcome(outcome).into());
         }
         ClientRequest::CommandRequest(request) => {
             cluster.command(session, &request).map(|mut outcome| {

@@ -32,11 +32,10 @@ use crate::transport::limits;
 
 const SERVICE: &str = "/nervix.session.Session/";
 pub(crate) const EXCHANGE: &str = "Exchange";
-/// Large enough for a whole frame, so that a client can write one without blocking.
-const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
-/// The maximum HTTP/2 frame size.
-const MAX_HTTP_FRAME_BYTES: u32 = 256 * 1024;
+/// A server's HTTP/2 window, for each stream and for the connection.
+const WINDOW_BYTES: u32 = 1024 * 1024;
+/// A server's maximum HTTP/2 frame size.
+const MAX_HTTP_FRAME_BYTES: u32 = 16 * 1024;
 const MAX_STREAMS: u32 = 256;
 /// The h2 send buffer per stream. It is small so that backpressure applies quickly.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
@@ -286,8 +285,8 @@ impl Server {
     ) {
         let mut builder = h2::server::Builder::new();
         builder
-            .initial_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
             .max_frame_size(MAX_HTTP_FRAME_BYTES)
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(MAX_HEADERS)

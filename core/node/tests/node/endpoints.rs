@@ -405,19 +405,22 @@ async fn close_waits_for_every_outcome(protocol: ProtocolVersion) {
 }
 
 // rule: EC-2
-async fn one_pending_read_per_consumer(protocol: ProtocolVersion) {
+async fn pending_reads_are_answered_in_order(protocol: ProtocolVersion) {
     let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
-    let parked = session.send(read(consumer)).await;
-    node.wait(json!({"parked_reads": 1})).await;
-    let body = session.ask(read(consumer)).await;
-    assert_eq!(rejection(&body), Some(RequestRejection::InvalidRequest));
-    // The read does not block other requests.
-    let (producer, _) = session.producer(ingestor(1, MIB)).await;
+    let first = session.send(read(consumer)).await;
+    let second = session.send(read(consumer)).await;
+    node.wait(json!({"parked_reads": 2})).await;
+    // The reads do not block other requests.
+    let (producer, _) = session.producer(ingestor(2, MIB)).await;
     session.submit(producer, &rows([7])).await;
-    let delivery = received(session.reply_to(parked).await).unwrap();
-    assert_eq!(values(&delivery), [7]);
+    session.submit(producer, &rows([8])).await;
+    for (read, value) in [(first, 7), (second, 8)] {
+        let delivery = received(session.reply_to(read).await).unwrap();
+        assert_eq!(values(&delivery), [value]);
+        session.ack(consumer, &delivery).await;
+    }
 }
 
 // rule: EC-3, EC-4, EC-6
@@ -426,9 +429,9 @@ async fn settlement_checks_consumer_and_reference(protocol: ProtocolVersion) {
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
-    let (other, _) = session.consumer(emitter(1, MIB)).await;
     session.submit(producer, &rows([1])).await;
     let delivery = session.next(consumer).await;
+    let (other, _) = session.consumer(emitter(1, MIB)).await;
     let reference = delivery.reference;
     let long_text = "x".repeat(1_025);
     for reason in ["", long_text.as_str()] {
@@ -461,6 +464,7 @@ async fn settlement_checks_consumer_and_reference(protocol: ProtocolVersion) {
         );
     }
     // Closing revokes unsettled deliveries, so the batch is redelivered.
+    session.ask(close_emitter(other)).await;
     let submission = session.submit(producer, &rows([2])).await;
     let delivery = session.next(consumer).await;
     let parked = session.send(read(consumer)).await;
@@ -480,6 +484,7 @@ async fn settlement_checks_consumer_and_reference(protocol: ProtocolVersion) {
         EmitterSettlement::ConsumerEnded
     );
     assert_eq!(received(session.ask(read(consumer)).await), None);
+    let (other, _) = session.consumer(emitter(1, MIB)).await;
     let redelivery = session.next(other).await;
     assert_eq!(redelivery.identity, delivery.identity);
     session.ack(other, &redelivery).await;
@@ -512,6 +517,11 @@ async fn unsettled_delivery_times_out(protocol: ProtocolVersion) {
         session.ack(consumer, &delivery).await,
         EmitterSettlement::StaleReference
     );
+    // The emitter keeps the batch alive, so only the control endpoint times it out.
+    let response = node
+        .post("ack_timeout", json!({"domain": "d", "ingestor": "i"}))
+        .await;
+    assert_eq!(response["batches"], 1);
     assert!(matches!(
         session.outcome(submission).await,
         SubmissionDisposition::SubmissionFailed(failed)
@@ -1048,7 +1058,7 @@ test_each_protocol! {
     batches_do_not_count_as_requests_in_flight,
     submitted_batch_cannot_be_cancelled,
     close_waits_for_every_outcome,
-    one_pending_read_per_consumer,
+    pending_reads_are_answered_in_order,
     settlement_checks_consumer_and_reference,
     unsettled_delivery_times_out,
     stop_ends_endpoints_after_outcomes,

@@ -188,26 +188,6 @@ fn not_admitted(disposition: &SubmissionDisposition) -> Option<SubmissionRefusal
     }
 }
 
-/// Resubmits a batch while the ingestor's window is full.
-async fn submit_when_admitted(
-    session: &mut Session,
-    node: &Node,
-    producer: u64,
-    batch: &Bytes,
-) -> u64 {
-    loop {
-        let submission = session.submit(producer, batch).await;
-        // A close is queued behind submissions, so its reply acts as a barrier.
-        session.ask(close_ingestor(u64::MAX)).await;
-        if !session.answered_meanwhile(submission) {
-            return submission;
-        }
-        let outcome = session.outcome(submission).await;
-        assert_eq!(not_admitted(&outcome), Some(SubmissionRefusal::Busy));
-        node.wait(json!({"outstanding_batches": 0})).await;
-    }
-}
-
 struct Endpoints {
     producer: u64,
     consumer: u64,
@@ -392,20 +372,10 @@ async fn typed_rows_round_trip(protocol: ProtocolVersion) {
             if failed.failure == ProcessingFailure::Rejected
     ));
 
-    // The window takes one batch at a time.
+    // The window takes one batch at a time, and queues the other.
     let third = session.submit(producer, &row(5)).await;
     let fourth = session.submit(producer, &row(6)).await;
-    let refused_outcome = session.outcome(fourth).await;
-    assert_eq!(
-        not_admitted(&refused_outcome),
-        Some(SubmissionRefusal::Busy)
-    );
-    for id in [5, 6] {
-        let submission = if id == 5 {
-            third
-        } else {
-            submit_when_admitted(&mut session, &node, producer, &row(6)).await
-        };
+    for submission in [third, fourth] {
         let delivery = session.next(consumer).await;
         assert_eq!(
             session.ack(consumer, &delivery).await,
@@ -440,7 +410,7 @@ async fn typed_rows_round_trip(protocol: ProtocolVersion) {
     );
     assert_ne!(redelivered.reference, unsettled.reference);
     session.ack(consumer, &redelivered).await;
-    let sixth = submit_when_admitted(&mut session, &node, producer, &row(8)).await;
+    let sixth = session.submit(producer, &row(8)).await;
     let delivery = session.next(consumer).await;
     session.ack(consumer, &delivery).await;
     assert_eq!(

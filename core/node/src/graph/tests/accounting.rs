@@ -6,6 +6,7 @@ use nervix_wire::types::{EmitterBatchDecision, EmitterBatchReceived, EmitterSett
 use proptest::prelude::*;
 
 use super::harness::*;
+use crate::graph::ledger::Queued;
 use crate::graph::{ConsumerId, Effect, ProducerId, Tag};
 
 #[derive(Debug, Clone)]
@@ -49,7 +50,8 @@ struct Tracker {
     open: Vec<(ConsumerId, EmitterBatchReceived)>,
     /// The row numbers of each batch, which are the ids.
     batches: BTreeMap<Tag, std::ops::Range<u64>>,
-    admitted: BTreeMap<Tag, bool>,
+    /// Batches that were queued when their producer was abandoned.
+    dropped: Vec<Tag>,
     outcomes: BTreeMap<Tag, String>,
     row_outcomes: BTreeMap<u64, RowOutcome>,
     next: u64,
@@ -86,7 +88,7 @@ impl Tracker {
             consumers,
             open: Vec::new(),
             batches: BTreeMap::new(),
-            admitted: BTreeMap::new(),
+            dropped: Vec::new(),
             outcomes: BTreeMap::new(),
             row_outcomes: BTreeMap::new(),
             next: 0,
@@ -120,18 +122,6 @@ impl Tracker {
         let tag = self.run.submit_stream(self.producers[producer], &stream);
         self.batches.insert(tag, range);
         self.take();
-        let refusals = [
-            "Busy",
-            "Suspended",
-            "Draining",
-            "CreditExceeded",
-            "ProducerEnded",
-        ];
-        let admitted = self
-            .outcomes
-            .get(&tag)
-            .is_none_or(|outcome| !refusals.contains(&outcome.as_str()));
-        self.admitted.insert(tag, admitted);
     }
 
     fn settle(&mut self, delivery: usize, decision: u8) {
@@ -190,8 +180,11 @@ impl Tracker {
             Step::CloseProducer { producer, abandon } => {
                 let id = self.producers[producer];
                 if abandon {
-                    self.run.world.abandon_producer(self.run.now, id);
                     // Its outstanding batches get no outcome.
+                    let queued = self.queued().filter(|queued| queued.producer == id);
+                    let dropped: Vec<Tag> = queued.map(|queued| queued.tag).collect();
+                    self.dropped.extend(dropped);
+                    self.run.world.abandon_producer(self.run.now, id);
                 } else {
                     self.run.world.close_producer(self.run.now, id);
                 }
@@ -209,10 +202,23 @@ impl Tracker {
         self.take();
     }
 
-    fn rows(&self, admitted: bool) -> u64 {
+    fn queued(&self) -> impl Iterator<Item = &Queued> {
+        let flow = self.run.world.domains["d"].flow.as_ref().unwrap();
+        flow.ledger.queued()
+    }
+
+    fn is_admitted(&self, tag: Tag) -> bool {
+        let refusals = ["Suspended", "Draining", "CreditExceeded", "ProducerEnded"];
+        let outcome = self.outcomes.get(&tag);
+        !outcome.is_some_and(|outcome| refusals.contains(&outcome.as_str()))
+            && !self.dropped.contains(&tag)
+            && self.queued().all(|queued| queued.tag != tag)
+    }
+
+    fn admitted_rows(&self) -> u64 {
         self.batches
             .iter()
-            .filter(|(tag, _)| self.admitted[tag] == admitted)
+            .filter(|(tag, _)| self.is_admitted(**tag))
             .map(|(_, range)| range.end - range.start)
             .sum()
     }
@@ -224,7 +230,7 @@ impl Tracker {
         let settled = self.row_outcomes.len() as u64;
         assert_eq!(
             census.iter().sum::<u64>() + settled,
-            self.rows(true),
+            self.admitted_rows(),
             "{census:?}, and {settled} settled"
         );
         // Every pending share belongs to a row in the graph.
@@ -269,7 +275,7 @@ impl Tracker {
                 self.settle(0, 0);
             }
             self.run.world.close_consumer(self.run.now, consumer);
-            if !has_received {
+            if !has_received && self.queued().next().is_none() {
                 return;
             }
         }
@@ -294,9 +300,10 @@ proptest! {
         tracker.take();
         tracker.finish();
         tracker.check();
-        prop_assert_eq!(tracker.row_outcomes.len() as u64, tracker.rows(true));
+        prop_assert_eq!(tracker.row_outcomes.len() as u64, tracker.admitted_rows());
         let flow = tracker.run.world.domains["d"].flow.as_ref().unwrap();
         prop_assert_eq!(flow.count_rows_by_stage().iter().sum::<u64>(), 0);
         prop_assert_eq!(flow.ledger.pending(), 0);
+        prop_assert_eq!(tracker.queued().count(), 0);
     }
 }

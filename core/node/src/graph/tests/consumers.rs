@@ -204,7 +204,8 @@ fn ack_timeout_redelivers() {
     let tag = run.submit(producer, "s", &ids(0..3));
     let first = run.delivery(one);
     let read = run.park(two);
-    run.pass(10 * SECOND - 1);
+    // The next attempt follows the timeout and the backoff.
+    run.pass(10 * SECOND + 100 * MS - 1);
     assert_eq!(run.answer(read), None);
     run.pass(1);
     let second = run.answer(read).unwrap().unwrap();
@@ -299,6 +300,7 @@ fn settlement_requires_current_attempt_and_consumer() {
         run.settle(one, &unknown, ack, ""),
         EmitterSettlement::StaleReference
     );
+    run.world.close_consumer(run.now, two);
     run.submit(producer, "s", &ids(1..2));
     let received = run.delivery(one);
     run.world
@@ -323,14 +325,104 @@ fn window_and_credit_limit_deliveries() {
     for id in 0..6 {
         run.submit(producer, "s", &ids(id..id + 1));
     }
-    let deliveries: Vec<_> = (0..3).map(|_| run.delivery(one)).collect();
-    // Its credit is used up, and then the emitter's window.
+    // The window of four is shared in turn, although only one consumer reads.
+    let first = run.delivery(one);
+    assert_eq!(delivered_ids(&run, &first), [0]);
+    assert_eq!(ids_of_next(&mut run, one), [2]);
     assert!(run.idle(one));
-    run.delivery(two);
-    assert!(run.idle(two));
-    run.ack(one, &deliveries[0]);
-    let received = run.delivery(two);
-    assert_eq!(delivered_ids(&run, &received), [4]);
+    run.ack(one, &first);
+    assert_eq!(ids_of_next(&mut run, one), [4]);
+    // The other batches move over when their consumer closes, but only within the credit.
+    run.world.close_consumer(run.now, two);
+    assert_eq!(ids_of_next(&mut run, one), [1]);
+    assert!(run.idle(one));
+}
+
+#[test]
+fn byte_credit_limits_assignments() {
+    let mut run = Run::new(&[
+        SCHEMA,
+        RELAY,
+        &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
+        &emitter(
+            "ATTACHED",
+            "PARALLEL MAX 8",
+            "BATCH MAX MESSAGES 100 MAX SIZE 2KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG",
+        ),
+    ]);
+    let producer = run.producer("i", "s", 8);
+    let mut request = run.open_emitter("e", "s", 8);
+    request.max_outstanding_bytes = 2_048;
+    let (consumer, _) = run.world.open_consumer(run.now, OPENER, &request).unwrap();
+    run.submit(producer, "s", &ids(0..200));
+    let first = run.delivery(consumer);
+    assert!(run.idle(consumer));
+    run.ack(consumer, &first);
+    run.delivery(consumer);
+}
+
+// rule: EC-5
+#[test]
+fn unread_attempt_expires_and_stays_queued() {
+    let mut run = plain();
+    let producer = run.producer("i", "s", 4);
+    let consumer = run.consumer("e", "s", 1);
+    let tag = run.submit(producer, "s", &ids(0..1));
+    run.pass(10 * SECOND);
+    let expired = run.delivery(consumer);
+    assert_eq!(
+        run.settle(consumer, &expired, EmitterBatchDecision::Ack, ""),
+        EmitterSettlement::StaleReference
+    );
+    assert!(run.idle(consumer));
+    run.pass(100 * MS);
+    let current = run.delivery(consumer);
+    assert_eq!(current.identity, expired.identity);
+    run.ack(consumer, &current);
+    run.assert_outcome(tag, "Completed");
+}
+
+// rule: EC-4
+#[test]
+fn repeated_settlement_is_confirmed() {
+    for (decision, reason) in [
+        (EmitterBatchDecision::Ack, ""),
+        (EmitterBatchDecision::Retry, ""),
+        (EmitterBatchDecision::Reject, "bad"),
+    ] {
+        let mut run = plain();
+        let producer = run.producer("i", "s", 4);
+        let consumer = run.consumer("e", "s", 1);
+        run.submit(producer, "s", &ids(0..1));
+        let received = run.delivery(consumer);
+        for _ in 0..2 {
+            assert_eq!(
+                run.settle(consumer, &received, decision, reason),
+                EmitterSettlement::Confirmed
+            );
+        }
+    }
+}
+
+#[test]
+fn window_counts_per_relay_and_branch() {
+    let mut run = Run::new(&[
+        SCHEMA,
+        "CREATE PARAMETRIZER b SCHEMA s TTL 10m",
+        "CREATE RELAY r SCHEMA s BRANCHED BY b",
+        "CREATE RELAY q SCHEMA s BRANCHED BY b",
+        &emitter("ATTACHED", "SEQUENTIAL", BATCHES_OF_16).replace("FROM r", "FROM r, q"),
+    ]);
+    let consumer = run.consumer("e", "s", 8);
+    for (relay, id) in [("r", 1), ("r", 1), ("r", 2), ("q", 1)] {
+        publish(&mut run.world, relay, &ids(id..id + 1));
+    }
+    let first = run.delivery(consumer);
+    assert_eq!(ids_of_next(&mut run, consumer), [2]);
+    assert_eq!(run.delivery(consumer).source_relay, "q");
+    assert!(run.idle(consumer));
+    run.ack(consumer, &first);
+    assert_eq!(ids_of_next(&mut run, consumer), [1]);
 }
 
 // rule: EC-5
@@ -503,7 +595,8 @@ fn full_emitter_applies_backpressure() {
         let received = run.delivery(consumer);
         run.ack(consumer, &received);
     }
-    assert_eq!(completed(&mut run, completed_count), 5);
+    // Five batches were acknowledged, and a sixth is assigned.
+    assert_eq!(completed(&mut run, completed_count), 6);
 }
 
 #[test]

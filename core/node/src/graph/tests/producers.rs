@@ -218,12 +218,11 @@ fn batch_completes_after_all_acks() {
 
 // rule: P-5
 #[test]
-fn batch_fails_on_rejection_or_timeout() {
+fn batch_fails_on_rejection() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 4);
     let rejected = run.submit(producer, "s", &ids(0..1));
-    let slow_submission = run.submit(producer, "s", &ids(1..3));
     let received = run.delivery(consumer);
     assert_eq!(
         run.settle(consumer, &received, EmitterBatchDecision::Reject, "broken"),
@@ -232,21 +231,81 @@ fn batch_fails_on_rejection_or_timeout() {
     let (outcome, message) = run.take_outcome(rejected).unwrap();
     assert_eq!(outcome, "Rejected");
     assert!(message.contains("broken"));
+}
+
+// rule: P-5
+#[test]
+fn batch_waits_for_a_consumer_without_limit() {
+    let mut run = Run::new(&[
+        SCHEMA,
+        "CREATE RELAY r SCHEMA s UNBRANCHED CAPACITY 1",
+        &ingestor("PARALLEL MAX 100", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "SEQUENTIAL", BATCHES_OF_16),
+    ]);
+    let producer = run.producer("i", "s", 100);
+    // More than the emitter and the relay hold.
+    let tags: Vec<_> = (0..40)
+        .map(|id| run.submit(producer, "s", &ids(id * 16..(id + 1) * 16)))
+        .collect();
+    run.pass(3_600 * SECOND);
+    let consumer = run.consumer("e", "s", 1);
+    for tag in tags {
+        run.assert_pending(tag);
+        let received = run.delivery(consumer);
+        run.ack(consumer, &received);
+        run.assert_outcome(tag, "Completed");
+    }
+}
+
+// rule: P-5
+#[test]
+fn inactive_batch_times_out() {
+    let route = "UNBRANCHED FLUSH EACH 5m MAX BATCH SIZE 1MiB ON MESSAGE ERROR LOG";
+    let mut run = Run::new(&[
+        SCHEMA,
+        RELAY,
+        &ingestor("PARALLEL MAX 8", route),
+        &emitter("ATTACHED", "SEQUENTIAL", BATCHES_OF_16),
+    ]);
+    let producer = run.producer("i", "s", 4);
+    let tag = run.submit(producer, "s", &ids(0..1));
     run.pass(60 * SECOND - 1);
-    run.assert_pending(slow_submission);
+    run.assert_pending(tag);
     run.pass(1);
-    let (outcome, message) = run.take_outcome(slow_submission).unwrap();
-    assert_eq!(outcome, "AckTimedOut");
-    assert!(message.contains("check that a consumer reads the emitter"));
+    run.assert_outcome(tag, "AckTimedOut");
     // The rows are still delivered, but no longer tracked.
+    run.pass(240 * SECOND);
+    let consumer = run.consumer("e", "s", 4);
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
-    assert_eq!(run.take_outcome(slow_submission), None);
+    assert_eq!(run.take_outcome(tag), None);
+}
+
+// rule: P-5, P-6
+#[test]
+fn queued_batches_are_refused_when_admission_closes() {
+    let mut run = Run::new(&[
+        SCHEMA,
+        RELAY,
+        &ingestor("SEQUENTIAL", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "SEQUENTIAL", BATCHES_OF_16),
+    ]);
+    let producer = run.producer("i", "s", 2);
+    let admitted = run.submit(producer, "s", &ids(0..1));
+    let queued = run.submit(producer, "s", &ids(1..2));
+    run.world.suspend_ingestor(run.now, "d", "i");
+    run.world.resume_ingestor(run.now, "d", "i");
+    run.gather();
+    run.assert_outcome(queued, "Suspended");
+    let queued = run.submit(producer, "s", &ids(1..2));
+    run.execute("DROP INGESTOR i");
+    run.assert_outcome(admitted, "UnknownInterrupted");
+    run.assert_outcome(queued, "ProducerEnded");
 }
 
 // rule: P-4, P-5
 #[test]
-fn window_limits_outstanding_batches() {
+fn batches_beyond_the_window_are_queued() {
     let mut run = Run::new(&[
         SCHEMA,
         RELAY,
@@ -258,17 +317,16 @@ fn window_limits_outstanding_batches() {
     let first = run.submit(one, "s", &ids(0..1));
     let second = run.submit(two, "s", &ids(1..2));
     let third = run.submit(one, "s", &ids(2..3));
-    run.assert_outcome(third, "Busy");
+    run.assert_pending(third);
     let counts = ["producers", "outstanding batches", "admitted batches"];
     assert_eq!(
         run.describe_values("DESCRIBE INGESTOR i", &counts),
-        ["2", "2", "2"]
+        ["2", "3", "2"]
     );
     let consumer = run.consumer("e", "s", 4);
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
     run.assert_outcome(first, "Completed");
-    let third = run.submit(one, "s", &ids(2..3));
     for _ in 0..2 {
         let received = run.delivery(consumer);
         run.ack(consumer, &received);
@@ -334,14 +392,6 @@ fn close_follows_all_outcomes() {
     ));
     run.assert_outcome(tag, "Completed");
     let late_submission = run.submit(producer, "s", &ids(1..2));
-    run.assert_outcome(late_submission, "ProducerEnded");
-    // A producer whose close completed through a timeout also refuses batches.
-    let producer = run.producer("i", "s", 4);
-    let tag = run.submit(producer, "s", &ids(0..1));
-    assert!(run.world.close_producer(run.now, producer));
-    run.now = run.now.after(60 * SECOND as u64);
-    let late_submission = run.submit(producer, "s", &ids(1..2));
-    run.assert_outcome(tag, "AckTimedOut");
     run.assert_outcome(late_submission, "ProducerEnded");
     // An idle producer closes immediately.
     run.seen.clear();
