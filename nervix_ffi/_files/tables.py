@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.arrow import empty_batch, import_pyarrow, is_arrow
+from nervix_ffi._data.validation import validate_columns
 from nervix_ffi._files.parquet import ParquetReader, read_parquet_dataset
 from nervix_ffi._files.paths import InputFile, StreamView
 from nervix_ffi.errors import DataError
@@ -90,9 +91,11 @@ def _read_dataset(dataset: Any) -> Iterator[RecordBatch]:
 def read_table_file(file: InputFile) -> Iterator[RecordBatch]:
     """Yield the batches of a Parquet or Arrow IPC file, after an empty one with its schema."""
     read = _read_parquet if file.format == "parquet" else _read_ipc
+    first = 0
     with file.open() as stream:
         for batch in read(file, stream):
-            batch.validate()  # The C data interface has no buffer sizes for the core to check.
+            validate_columns(batch, file.name, first)
+            first += len(batch)
             yield batch
 
 

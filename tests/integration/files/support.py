@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from nervix_ffi import DataError, Schema
+from nervix_ffi import Batch, DataError, Schema
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._files.batches import iter_batches
 from nervix_ffi._files.draft import draft_schema
 
 
-def read(
+def batches(
     source: object,
     fields: str | Schema | None = None,
     *,
@@ -21,16 +22,19 @@ def read(
     max_rows: int = 65_536,
     max_bytes: int = 4 << 20,
     **options: Any,
-) -> list[dict[str, Any]]:
-    """Return the rows that a load would send. Without fields, use the source's draft."""
+) -> Iterator[Batch]:
+    """Yield the batches that a load would send. Without fields, use the source's draft."""
     schema = batch_schema(fields or draft_schema([source], options))
     grant: Any = SimpleNamespace(max_batch_rows=max_rows, max_batch_bytes=max_bytes)
-    rows = []
     for _, batch in iter_batches(source, schema, grant, options=options, skip=skip):
         assert 0 < len(batch) <= max_rows
         assert len(batch.ipc) <= max_bytes
-        rows += batch.rows()
-    return rows
+        yield batch
+
+
+def read(source: object, fields: str | Schema | None = None, **options: Any) -> list[Any]:
+    """Return the rows that a load would send."""
+    return [row for batch in batches(source, fields, **options) for row in batch.rows()]
 
 
 def refusal(source: object, fields: str | Schema, **options: Any) -> DataError:
