@@ -169,7 +169,7 @@ def test_injected_open_refusals(
 
 
 @pytest.mark.rule("EC-1")
-@pytest.mark.parametrize("credit", [(0, MIB), (1, 0), (1025, MIB), (1, 32 * MIB + 1)])
+@pytest.mark.parametrize("credit", [(0, MIB), (1, 0), (1025, MIB)])
 def test_invalid_credit_is_rejected_locally(
     node: LoopbackNode, session: nervix_ffi.Session, credit: tuple[int, int]
 ) -> None:

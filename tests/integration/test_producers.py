@@ -201,9 +201,7 @@ def test_injected_open_refusals(
 
 
 @pytest.mark.rule("P-1", "P-4")
-@pytest.mark.parametrize(
-    "credit", [(0, MIB), (1, 0), (1025, MIB), (1, 32 * MIB + 1), (2**32 - 1, 1), (1, 2**64 - 1)]
-)
+@pytest.mark.parametrize("credit", [(0, MIB), (1, 0), (1025, MIB), (2**32 - 1, 1)])
 def test_invalid_credit_is_rejected_locally(
     node: LoopbackNode, session: nervix_ffi.Session, credit: tuple[int, int]
 ) -> None:

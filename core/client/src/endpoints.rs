@@ -18,9 +18,6 @@ use crate::session::{unexpected, Session};
 /// The maximum credit in batches (P-1).
 const MAX_BATCHES: u32 = 1024;
 
-/// The maximum credit in bytes (P-1).
-const MAX_BYTES: u64 = 32 << 20;
-
 /// The deepest list nesting that fits both the open request and its reply (F-6).
 const MAX_LIST_DEPTH: usize = 28;
 
@@ -61,11 +58,9 @@ impl EndpointOptions<'_> {
                 "batches is {batches}: credit must be 1 to {MAX_BATCHES} batches"
             )));
         }
-        if !(1..=MAX_BYTES).contains(&self.bytes) {
-            let bytes = self.bytes;
-            return Err(invalid(format!(
-                "bytes is {bytes}: credit must be 1 to {MAX_BYTES} bytes"
-            )));
+        // The upper limit is a cluster's setting, so only the server can check it (P-1).
+        if self.bytes == 0 {
+            return Err(invalid("bytes is 0: credit must be at least 1 byte"));
         }
         if self.fields.is_empty() {
             return Err(invalid(
@@ -461,11 +456,10 @@ mod tests {
         let fields = [nested(0)];
         let refused = Some(ErrorKind::InvalidArgument);
         assert_eq!(kind(&fields, 1, 1), None);
-        assert_eq!(kind(&fields, 1024, 32 << 20), None);
-        assert_eq!(kind(&fields, 0, 1), refused);
+        assert_eq!(kind(&fields, 1024, 64 << 20), None);
         assert_eq!(kind(&fields, 1025, 1), refused);
+        assert_eq!(kind(&fields, 0, 1), refused);
         assert_eq!(kind(&fields, 1, 0), refused);
-        assert_eq!(kind(&fields, 1, (32 << 20) + 1), refused);
         assert_eq!(kind(&[], 1, 1), refused);
     }
 

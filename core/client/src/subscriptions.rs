@@ -17,7 +17,8 @@ impl Session {
     /// Returns a reader for the name and generation reported by CREATE SUBSCRIPTION.
     pub fn subscription(&self, name: &str, generation: u64) -> Result<Subscription, Error> {
         let session = self.weak_handle()?;
-        let id = session.enter(|engine, _| engine.add_subscription_reader(name, generation))?;
+        let id =
+            session.enter(|engine, now| engine.add_subscription_reader(now, name, generation))?;
         let id = id.ok_or_else(|| {
             let message = format!("the subscription {name} has ended: subscribe again");
             Error::new(ErrorKind::Closed, message)

@@ -12,13 +12,14 @@ use crate::api::{truncate_message, ClockEvent, ClockEventKind, ClockId, ConnId, 
 use crate::projection::{DomainClock, Tick};
 use crate::restoration::RestorationCause;
 use crate::servers::{Backoff, Jitter, BACKGROUND_BACKOFF};
+use crate::time::{nanos, Instant, Wakeup};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttachState {
     /// This exchange delivers the clock's frames.
     Attached(ConnId),
     /// Waiting to reattach at the given time, or as soon as an exchange is available.
-    Waiting(Option<u64>),
+    Waiting(Option<Instant>),
 }
 
 #[derive(Debug)]
@@ -217,7 +218,7 @@ impl Clocks {
         &mut self,
         domain: &str,
         conn: ConnId,
-        now: u64,
+        now: Instant,
         jitter: &mut Jitter,
         cause: RestorationCause,
         message: String,
@@ -229,11 +230,11 @@ impl Clocks {
             clock.interrupt();
         }
         let wait = clock.backoff.next(BACKGROUND_BACKOFF, jitter);
-        clock.state = AttachState::Waiting(Some(now.saturating_add(wait)));
+        clock.state = AttachState::Waiting(Some(now + wait));
         clock.attaching = None;
         clock.unread.restoration_failed = Some(ClockEventKind::RestorationFailed {
             cause,
-            retry_after_ns: wait,
+            retry_after_ns: nanos(wait),
             message: truncate_message(message),
         });
         self.touch(domain);
@@ -361,7 +362,7 @@ impl Clocks {
     }
 
     /// The domains to attach now on the current exchange.
-    pub(crate) fn due(&self, now: u64, current: ConnId) -> Vec<Arc<str>> {
+    pub(crate) fn due(&self, now: Instant, current: ConnId) -> Vec<Arc<str>> {
         let due = |clock: &&Clock| {
             clock.attaching.is_none()
                 && !clock.detaching
@@ -377,17 +378,12 @@ impl Clocks {
             .collect()
     }
 
-    pub(crate) fn next_due(&self) -> Option<u64> {
-        self.clocks
-            .values()
-            .filter_map(|clock| {
-                if let AttachState::Waiting(due) = clock.state {
-                    due
-                } else {
-                    None
-                }
-            })
-            .min()
+    pub(crate) fn timers(&self, wakeup: &mut Wakeup) {
+        for clock in self.clocks.values() {
+            if let AttachState::Waiting(Some(due)) = clock.state {
+                wakeup.at(due);
+            }
+        }
     }
 
     /// Returns whether any clock is still attached on `conn`.

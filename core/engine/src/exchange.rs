@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use nervix_wire::types::{ClientMessage, ClientRequest, Reply, ReplyBody, ServerBody};
 use nervix_wire::{Dialect, EncodeError, Outgoing, ProtocolVersion, Reassembler, Violation};
 
 use crate::api::{CallId, ConnId, EndpointId, ExecutionId, Role, SubscriptionId};
 use crate::origin::Origin;
+use crate::time::{nanos, Instant};
 
 /// The number of concurrent requests that a server must admit (C-6).
 const MAX_IN_FLIGHT: usize = 64;
@@ -96,7 +98,7 @@ impl PendingRequest {
 #[derive(Debug)]
 struct Pending {
     purpose: PendingRequest,
-    sent: u64,
+    sent: Instant,
     parts: Option<Reassembler>,
 }
 
@@ -108,11 +110,11 @@ pub(crate) struct Exchange {
     /// The interval between the server's progress reports (C-12).
     progress_interval_ms: u64,
     /// When the session was established.
-    pub(crate) opened_at: u64,
+    pub(crate) opened_at: Instant,
     /// Whether a host request has been answered on this exchange.
     pub(crate) served_host: bool,
     /// When a frame last arrived.
-    pub(crate) last_received: u64,
+    pub(crate) last_received: Instant,
     last_id: u64,
     /// Request IDs have run out.
     ids_exhausted: bool,
@@ -139,14 +141,14 @@ impl Exchange {
         conn: ConnId,
         origin: Origin,
         dialect: Dialect,
-        request_timeout_ns: u64,
-        now: u64,
+        request_timeout: Duration,
+        now: Instant,
     ) -> Self {
         Self {
             conn,
             origin,
             dialect,
-            progress_interval_ms: (request_timeout_ns / 4_000_000).max(100),
+            progress_interval_ms: (nanos(request_timeout) / 4_000_000).max(100),
             opened_at: now,
             served_host: false,
             last_received: now,
@@ -164,7 +166,7 @@ impl Exchange {
         &mut self,
         purpose: PendingRequest,
         request: ClientRequest,
-        now: u64,
+        now: Instant,
     ) -> Result<(u64, Outgoing), SendError> {
         // If no request in flight can time out, only a probe can detect a dead server. Let it
         // exceed the limit: even a rejection proves liveness.
@@ -222,7 +224,7 @@ impl Exchange {
     pub(crate) fn match_reply(
         &mut self,
         reply: Reply,
-        now: u64,
+        now: Instant,
     ) -> Result<Option<(PendingRequest, ReplyBody)>, Violation> {
         let id = reply.request_id;
         let Some(pending) = self.pending.get_mut(&id) else {
@@ -316,7 +318,7 @@ impl Exchange {
     }
 
     /// When the oldest request in flight was sent.
-    pub(crate) fn oldest_sent_at(&self) -> Option<u64> {
+    pub(crate) fn oldest_sent_at(&self) -> Option<Instant> {
         self.pending
             .values()
             .filter(|pending| !pending.purpose.is_exempt_from_timeout())
@@ -370,7 +372,13 @@ mod tests {
     #[test]
     fn partial_replies_share_a_size_limit() {
         let origin = Origin::parse("http://a:1").unwrap();
-        let mut exchange = Exchange::new(ConnId(1), origin, Dialect::default(), 0, 0);
+        let mut exchange = Exchange::new(
+            ConnId(1),
+            origin,
+            Dialect::default(),
+            Duration::ZERO,
+            Instant::ORIGIN,
+        );
         let chunk = Bytes::from(vec![0; 4 << 20]);
         let part_count = TRANSFER_LIMIT / chunk.len() - 1;
         let mut buffered = 0;
@@ -378,10 +386,12 @@ mod tests {
         for read in 1..=5 {
             let purpose = PendingRequest::Read(EndpointId(read));
             let request = ClientRequest::ListDomainsRequest;
-            let (id, _) = exchange.register(purpose, request, 0).unwrap();
+            let (id, _) = exchange
+                .register(purpose, request, Instant::ORIGIN)
+                .unwrap();
             for index in 0..part_count {
                 let offset = (index * chunk.len()) as u64;
-                let result = exchange.match_reply(part(id, offset, &chunk), 0);
+                let result = exchange.match_reply(part(id, offset, &chunk), Instant::ORIGIN);
                 buffered += chunk.len();
                 assert_eq!(
                     result.is_err(),

@@ -1,33 +1,29 @@
 //! Server selection and retry backoff (D-2, D-3, T-2).
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use crate::origin::Origin;
+use crate::time::nanos;
 
 /// The limit on addresses remembered in addition to the seeds.
 const MAX_LEARNED_SERVERS: usize = 32;
 
 /// Backoff for a call that is waiting for a leader or a reachable server.
 pub(crate) const RETRY_BACKOFF: BackoffPolicy = BackoffPolicy {
-    initial_ns: 100_000_000,
-    max_ns: 1_000_000_000,
+    initial: Duration::from_millis(100),
+    max: Duration::from_secs(1),
 };
 /// Backoff for background reconnects and refused restorations.
 pub(crate) const BACKGROUND_BACKOFF: BackoffPolicy = BackoffPolicy {
-    initial_ns: 200_000_000,
-    max_ns: 15_000_000_000,
+    initial: Duration::from_millis(200),
+    max: Duration::from_secs(15),
 };
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BackoffPolicy {
-    initial_ns: u64,
-    max_ns: u64,
-}
-
-impl BackoffPolicy {
-    pub(crate) fn max_delay_ns(self) -> u64 {
-        self.max_ns
-    }
+    initial: Duration,
+    pub(crate) max: Duration,
 }
 
 /// A non-cryptographic random number generator for jitter.
@@ -39,15 +35,15 @@ impl Jitter {
         Self(seed)
     }
 
-    /// Returns a value in `0..=bound`.
-    pub(crate) fn up_to(&mut self, bound: u64) -> u64 {
+    /// Returns a duration of at most `bound`.
+    pub(crate) fn up_to(&mut self, bound: Duration) -> Duration {
         // SplitMix64.
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         bits ^= bits >> 31;
-        bits.checked_rem(bound.saturating_add(1)).unwrap_or(bits)
+        Duration::from_nanos(bits % nanos(bound).saturating_add(1))
     }
 }
 
@@ -58,9 +54,9 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) fn next(&mut self, policy: BackoffPolicy, jitter: &mut Jitter) -> u64 {
-        let factor = 1_u64.checked_shl(self.failures.min(32)).unwrap_or(u64::MAX);
-        let ceiling = policy.initial_ns.saturating_mul(factor).min(policy.max_ns);
+    pub(crate) fn next(&mut self, policy: BackoffPolicy, jitter: &mut Jitter) -> Duration {
+        let factor = 2_u32.saturating_pow(self.failures);
+        let ceiling = policy.initial.saturating_mul(factor).min(policy.max);
         self.failures = self.failures.saturating_add(1);
         ceiling / 2 + jitter.up_to(ceiling / 2)
     }
@@ -193,11 +189,11 @@ mod tests {
     #[test]
     fn backoff_grows_within_bounds() {
         let (mut backoff, mut jitter) = (Backoff::default(), Jitter::new(7));
-        let mut ceiling = 100_000_000;
+        let mut ceiling = Duration::from_millis(100);
         for _ in 0..100 {
             let wait = backoff.next(RETRY_BACKOFF, &mut jitter);
             assert!((ceiling / 2..=ceiling).contains(&wait));
-            ceiling = (ceiling * 2).min(1_000_000_000);
+            ceiling = (ceiling * 2).min(Duration::from_secs(1));
         }
     }
 }

@@ -4,6 +4,7 @@
 //! identical, and only configured or advertised origins may be contacted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
 
 use arbitrary::{Arbitrary, Result, Unstructured};
 use bytes::Bytes;
@@ -69,7 +70,7 @@ struct Harness {
 impl Harness {
     fn time(&self) -> Now {
         Now {
-            mono: self.now,
+            mono: Instant::from_nanos(self.now),
             unix_millis: 1_700_000_000_000 + self.now / 1_000_000,
         }
     }
@@ -579,7 +580,7 @@ impl Harness {
             .map(|(conn, _)| *conn)
             .collect();
         if open.is_empty() {
-            if let Some(at) = self.engine.next_wakeup() {
+            if let Some(at) = self.engine.next_wakeup().map(Instant::as_nanos) {
                 self.now = self.now.max(at);
                 self.engine.wake(self.time());
             }
@@ -638,9 +639,9 @@ fn harness(u: &mut Unstructured<'_>) -> Result<()> {
         engine: Engine::new(Config {
             seeds,
             domain: u.ratio(9, 10)?.then(|| "d".to_owned()),
-            request_timeout: 10 * second,
-            retry_timeout: 40 * second,
-            archive_timeout: 60 * second,
+            request_timeout: Duration::from_secs(10),
+            retry_timeout: Duration::from_secs(40),
+            archive_timeout: Duration::from_secs(60),
             seed: 1,
         }),
         now: second,

@@ -12,13 +12,13 @@ fn classify(text: &str) {
     let mut engine = nervix_engine::Engine::new(nervix_engine::Config {
         seeds: Vec::new(),
         domain: None,
-        request_timeout: 1,
-        retry_timeout: 1,
-        archive_timeout: 1,
+        request_timeout: std::time::Duration::from_nanos(1),
+        retry_timeout: std::time::Duration::from_nanos(1),
+        archive_timeout: std::time::Duration::from_nanos(1),
         seed: 0,
     });
     let now = nervix_engine::Now {
-        mono: 1,
+        mono: nervix_engine::Instant::from_nanos(1),
         unix_millis: 1,
     };
     let (execution, _) = engine.prepare(now, text, [0; 10]);

@@ -284,8 +284,8 @@ static void check_refusals(nx_session *session, const nx_fields *fields) {
   EXPECT(NX_ERROR_INVALID_ARGUMENT, nx_session_open_ingestor(session, TEXT(NAME), TEXT("in"),
                                                              fields, 0, 4096, cancel, &producer));
   EXPECT(NX_ERROR_INVALID_ARGUMENT,
-         nx_session_open_ingestor(session, TEXT(NAME), TEXT("in"), fields, 1,
-                                  (UINT64_C(32) << 20) + 1, cancel, &producer));
+         nx_session_open_ingestor(session, TEXT(NAME), TEXT("in"), fields, 1, 0,
+                                  cancel, &producer));
   EXPECT(NX_ERROR_INVALID_ARGUMENT,
          nx_session_subscribe_emitter(session, TEXT(NAME), TEXT("out"), fields, 1025, 1 << 20,
                                       cancel, &consumer));

@@ -2,6 +2,7 @@
 //! module sequences the steps; the runner performs the I/O.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use nervix_wire::types::{
     BackupDownloadFailed, BackupDownloadFailure, LeaderEndpoints, LeaderRedirect,
@@ -186,8 +187,8 @@ impl Engine {
     }
 
     /// Extends the deadlines of the command's calls to at least `timeout` from now.
-    fn extend_deadline(&mut self, now: Now, execution: ExecutionId, timeout: u64) {
-        let until = now.mono.saturating_add(timeout);
+    fn extend_deadline(&mut self, now: Now, execution: ExecutionId, timeout: Duration) {
+        let until = now.mono + timeout;
         for run in self
             .runs
             .iter_mut()

@@ -24,6 +24,17 @@ impl Engine {
             return;
         }
         self.expire(now);
+        // Taking an event can unblock a request, and sending a request can produce an event.
+        self.deliver();
+        self.send_requests(now);
+        while self.deliver() {
+            self.send_requests(now);
+        }
+        self.close_retired();
+        self.connect_if_needed(now);
+    }
+
+    fn send_requests(&mut self, now: Now) {
         self.undo_abandoned_opens(now);
         if self.restore(now) && self.open_endpoints(now) {
             self.attach_transaction(now);
@@ -34,12 +45,10 @@ impl Engine {
             self.undo_abandoned_opens(now);
         }
         self.send_lookups(now);
-        self.drive_endpoints(now);
+        let (endpoints, cx) = &mut self.endpoints(now);
+        endpoints.drive(cx);
         self.probe(now);
         self.close_exhausted(now);
-        self.deliver();
-        self.close_retired();
-        self.connect_if_needed(now);
     }
 
     pub(super) fn expire(&mut self, now: Now) {
@@ -48,7 +57,7 @@ impl Engine {
             .as_ref()
             .is_some_and(|attempt| attempt.deadline <= now.mono)
         {
-            let seconds = self.connection_timeout() / 1_000_000_000;
+            let seconds = self.connection_timeout().as_secs();
             let cause = Cause::Unreachable(format!(
                 "the server did not report a leader within {seconds} s"
             ));
@@ -70,7 +79,7 @@ impl Engine {
             .filter(|exchange| {
                 exchange
                     .oldest_sent_at()
-                    .is_some_and(|sent| sent.saturating_add(timeout) <= now.mono)
+                    .is_some_and(|sent| sent + timeout <= now.mono)
             })
             .map(|exchange| exchange.conn)
             .collect();
@@ -176,7 +185,10 @@ impl Engine {
                     cause,
                     message,
                 ),
-                PendingRequest::Restore(endpoint, _) => self.on_restoration_refused(now, endpoint),
+                PendingRequest::Restore(endpoint, _) => {
+                    let (endpoints, cx) = &mut self.endpoints(now);
+                    endpoints.on_restoration_refused(cx, endpoint);
+                }
                 _ => {}
             }
         }
@@ -313,12 +325,7 @@ impl Engine {
         let silent: Vec<ConnId> = self
             .exchanges
             .values()
-            .filter(|exchange| {
-                exchange
-                    .last_received
-                    .saturating_add(self.config.request_timeout)
-                    <= now.mono
-            })
+            .filter(|exchange| exchange.last_received + self.config.request_timeout <= now.mono)
             .filter(|exchange| {
                 self.needs_probing(exchange.conn)
                     && exchange.find_request(&PendingRequest::Probe).is_none()

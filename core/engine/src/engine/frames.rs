@@ -7,9 +7,9 @@ use nervix_wire::types::{
 };
 use nervix_wire::{Dialect, Violation};
 
-use super::endpoint::AttachmentId;
 use super::Engine;
 use crate::api::{truncate_message, Cause, ConnId, EventKind, Now};
+use crate::endpoint::AttachmentId;
 use crate::origin::Origin;
 
 /// After this many redirects, a server's leadership claim no longer skips a command's backoff.
@@ -95,7 +95,7 @@ impl Engine {
                 }
             }
             ServerBody::ProducerAdmissionChanged(changed) => {
-                self.on_admission_changed(
+                self.endpoints.on_admission_changed(
                     AttachmentId {
                         conn,
                         id: changed.producer,
@@ -104,8 +104,9 @@ impl Engine {
                 );
             }
             ServerBody::ProducerEnded(ended) => {
-                self.on_producer_ended(
-                    now,
+                let (endpoints, cx) = &mut self.endpoints(now);
+                endpoints.on_producer_ended(
+                    cx,
                     AttachmentId {
                         conn,
                         id: ended.producer,

@@ -1,12 +1,15 @@
 //! Calls that wait for events or for a domain time (B-7, B-9, B-11). Events of a subscription or
 //! clock with a dedicated reader bypass the session-wide readers.
 
+use std::time::Duration;
+
 use super::Engine;
 use crate::api::{CallId, CallResult, ClockId, Error, ErrorKind, Event, Next, Now, SubscriptionId};
 use crate::projection::DomainClock;
+use crate::time::Instant;
 
 /// Sleeps recheck the time at this interval, because the system clock can jump.
-const CLOCK_POLL_INTERVAL_NS: u64 = 1_000_000_000;
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A call waiting for an event or a domain time.
 #[derive(Debug)]
@@ -33,7 +36,7 @@ pub(super) struct Sleep {
     /// restored.
     clock_was_available: bool,
     /// When to recheck the time.
-    due: Option<u64>,
+    due: Option<Instant>,
 }
 
 impl Sleep {
@@ -48,7 +51,7 @@ impl Sleep {
 }
 
 impl Reader {
-    pub(super) fn due(&self) -> Option<u64> {
+    pub(super) fn due(&self) -> Option<Instant> {
         match &self.target {
             WaitTarget::Time(sleep) => sleep.due,
             _ => None,
@@ -60,10 +63,14 @@ impl Engine {
     /// Adds a dedicated reader to a subscription. Returns `None` if it has ended.
     pub fn add_subscription_reader(
         &mut self,
+        now: Now,
         name: &str,
         generation: u64,
     ) -> Option<SubscriptionId> {
-        self.subscriptions.add_reader(name, generation)
+        let id = self.subscriptions.add_reader(name, generation);
+        // A subscription that overflowed is restored for its reader.
+        self.drive(now);
+        id
     }
 
     /// Removes a dedicated reader. The subscription stays open.
@@ -125,8 +132,9 @@ impl Engine {
         true
     }
 
-    /// Completes the readers that are ready, in call order.
-    pub(super) fn deliver(&mut self) {
+    /// Completes the readers that are ready, in call order. Returns whether there were any.
+    pub(super) fn deliver(&mut self) -> bool {
+        let waiting = self.readers.len();
         for mut reader in std::mem::take(&mut self.readers) {
             let result = match &mut reader.target {
                 WaitTarget::Event(id) => {
@@ -142,6 +150,7 @@ impl Engine {
                 None => self.readers.push_back(reader),
             }
         }
+        self.readers.len() < waiting
     }
 
     fn poll_sleep(&self, sleep: &mut Sleep) -> Option<Result<CallResult, Error>> {
@@ -163,11 +172,8 @@ impl Engine {
         match sleep.clock.wall_duration_until(utc, sleep.center) {
             Ok(0) => Some(Ok(CallResult::Slept(true))),
             Ok(wait) => {
-                sleep.due = Some(
-                    self.driven_at
-                        .mono
-                        .saturating_add(wait.min(CLOCK_POLL_INTERVAL_NS)),
-                );
+                sleep.due =
+                    Some(self.driven_at.mono + Duration::from_nanos(wait).min(CLOCK_POLL_INTERVAL));
                 None
             }
             Err(error) => Some(Err(error.into())),

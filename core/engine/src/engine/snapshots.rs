@@ -1,12 +1,14 @@
 //! Domain snapshots. One follows the reply to a SelectDomainRequest as an unsolicited frame.
 
+use std::time::Duration;
+
 use nervix_wire::types::{ClientRequest, DomainSelection, DomainSnapshotObserved};
 
 use super::Engine;
 use crate::api::{CallId, CallResult, Error, ErrorKind, Now};
 
 /// The request is repeated in case the connection is lost between the reply and the snapshot.
-const RESELECT_AFTER_NS: u64 = 1_000_000_000;
+const RESELECT_AFTER: Duration = Duration::from_secs(1);
 
 impl Engine {
     pub(super) fn on_domain_selected(
@@ -19,7 +21,7 @@ impl Engine {
             return;
         };
         pending.in_flight = None;
-        pending.due = now.mono.saturating_add(RESELECT_AFTER_NS);
+        pending.due = now.mono + RESELECT_AFTER;
         let hint = "the server sent no snapshot; it omits one that is larger than a frame";
         pending.cause = Some((ErrorKind::Deadline, hint.to_owned()));
         if let DomainSelection::DomainNotFound(missing) = selection {

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use nervix_engine::{
     ArchiveStep, Call, CallId, CallResult, Cause, ClockEvent, Config, ConnId, Decision, Delivery,
-    EndpointId, Engine, Error, ErrorKind, Event, ExecutionId, Input, Limits, Now, OpenRequest,
-    Origin, Outcome, Output, PrepareOptions, Role, Settlement, Stop, SubmissionOutcome,
-    SubscriptionId,
+    EndpointId, Engine, Error, ErrorKind, Event, ExecutionId, Input, Instant, Limits, Now,
+    OpenRequest, Origin, Outcome, Output, PrepareOptions, Role, Settlement, Stop,
+    SubmissionOutcome, SubscriptionId,
 };
 use nervix_wire::types::*;
 use nervix_wire::{encode_server, Frame};
@@ -68,6 +69,10 @@ impl Harness {
         (harness, conn)
     }
 
+    pub(crate) fn next_wakeup(&self) -> Option<u64> {
+        self.engine.next_wakeup().map(Instant::as_nanos)
+    }
+
     fn config(seeds: &[&str], domain: Option<&str>, retry_timeout: u64, seed: u64) -> Config {
         Config {
             seeds: seeds
@@ -75,9 +80,9 @@ impl Harness {
                 .map(|seed| Origin::parse(seed).unwrap())
                 .collect(),
             domain: domain.map(Into::into),
-            request_timeout: REQUEST_TIMEOUT,
-            retry_timeout,
-            archive_timeout: ARCHIVE_TIMEOUT,
+            request_timeout: Duration::from_nanos(REQUEST_TIMEOUT),
+            retry_timeout: Duration::from_nanos(retry_timeout),
+            archive_timeout: Duration::from_nanos(ARCHIVE_TIMEOUT),
             seed,
         }
     }
@@ -115,7 +120,7 @@ impl Harness {
 
     pub(crate) fn time(&self) -> Now {
         Now {
-            mono: self.now,
+            mono: Instant::from_nanos(self.now),
             unix_millis: EPOCH + self.now / MS,
         }
     }
@@ -315,7 +320,7 @@ impl Harness {
             if self.will_open() {
                 return Some(self.opened());
             }
-            let at = self.engine.next_wakeup()?;
+            let at = self.next_wakeup()?;
             self.pass_to(at.max(self.now));
         }
         panic!("no connection within 1000 wake-ups");
@@ -701,11 +706,11 @@ impl Harness {
 
     fn pass_to(&mut self, to: u64) {
         let mut idle = 0;
-        while let Some(at) = self.engine.next_wakeup().filter(|at| *at <= to) {
+        while let Some(at) = self.next_wakeup().filter(|at| *at <= to) {
             self.now = self.now.max(at);
             self.engine.wake(self.time());
             self.pump();
-            if self.engine.next_wakeup().is_some_and(|at| at <= self.now) {
+            if self.next_wakeup().is_some_and(|at| at <= self.now) {
                 idle += 1;
                 assert!(idle < 10, "a wake-up that stays due");
             } else {

@@ -1681,3 +1681,20 @@ fn freed_endpoint_is_released_with_its_role() {
         assert_eq!(released, [Some((role, wire))]);
     }
 }
+
+// rule: P-5
+#[test]
+fn blocked_restoration_hides_no_timer() {
+    let (mut harness, follower, ..) = connected_producer();
+    let (leader, call, reference) = harness.redirected(follower, "http://b:1");
+    harness.complete(leader, call, &reference);
+    let (producer, _) = harness.producer(leader);
+    harness.begin(leader, "t");
+    // The first producer is overdue for restoration until the transaction ends.
+    harness.lose(follower);
+    harness.submit(producer, 1);
+    let (request, ..) = harness.batch(leader);
+    harness.reply(leader, request, batch_refused(SubmissionRefusal::Busy));
+    let backoff = ingestor("d", "orders").retry_backoff_nanos;
+    assert_eq!(harness.next_wakeup(), Some(harness.now + backoff));
+}

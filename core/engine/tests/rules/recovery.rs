@@ -158,7 +158,7 @@ fn ten_minutes(harness: &mut Harness, mut node: impl FnMut(&mut Harness, ConnId)
             attempts += 1;
             node(harness, conn);
         }
-        match harness.engine.next_wakeup() {
+        match harness.next_wakeup() {
             Some(at) if at < end => harness.pass(at.saturating_sub(harness.now)),
             _ => return attempts,
         }

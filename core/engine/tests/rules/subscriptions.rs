@@ -1011,7 +1011,7 @@ fn dedicated_reader(harness: &mut Harness, conn: ConnId, name: &str, generation:
     Call::NextSubscriptionEvent(
         harness
             .engine
-            .add_subscription_reader(name, generation)
+            .add_subscription_reader(harness.time(), name, generation)
             .unwrap(),
     )
 }

@@ -400,11 +400,15 @@ impl World {
                     break;
                 }
             }
+            let now = self.time();
             let tracked = self.host.names.get_mut(name).unwrap();
             if tracked.is_live {
-                tracked.subscription_id = self.engine.add_subscription_reader(name, tracked.first);
+                tracked.subscription_id =
+                    self.engine
+                        .add_subscription_reader(now, name, tracked.first);
                 // One that overflowed is opened again for it.
                 tracked.overflowed = false;
+                self.pump();
             }
             return;
         };

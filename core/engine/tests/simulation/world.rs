@@ -1,8 +1,9 @@
 //! Simulated time, a network and its faults around an engine, a host and a cluster.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::time::Duration;
 
-use nervix_engine::{Cause, Config, ConnId, Engine, Input, Limits, Now, Origin, Output};
+use nervix_engine::{Cause, Config, ConnId, Engine, Input, Instant, Limits, Now, Origin, Output};
 use nervix_wire::types::*;
 use nervix_wire::{decode_client, decode_server, encode_server_reply_parts, Frame};
 
@@ -180,9 +181,9 @@ impl World {
                 .map(|node| Origin::parse(&uri(*node)).unwrap())
                 .collect(),
             domain: Some("d0".into()),
-            request_timeout,
-            retry_timeout,
-            archive_timeout: retry_timeout,
+            request_timeout: Duration::from_nanos(request_timeout),
+            retry_timeout: Duration::from_nanos(retry_timeout),
+            archive_timeout: Duration::from_nanos(retry_timeout),
             seed: rng.word(),
         };
         // Room for some 50 events of a subscription.
@@ -235,7 +236,7 @@ impl World {
 
     pub(crate) fn time(&self) -> Now {
         Now {
-            mono: self.now,
+            mono: Instant::from_nanos(self.now),
             unix_millis: EPOCH + self.now / MS,
         }
     }
@@ -294,9 +295,32 @@ impl World {
             }
             let scheduled = self.agenda.remove(&(time, sequence)).unwrap();
             self.now = self.now.max(time);
+            if sequence % 4 == 0 {
+                self.wake_early();
+            }
             self.handle_event(scheduled);
         }
         self.now = self.now.max(end);
+    }
+
+    fn next_wakeup(&self) -> Option<u64> {
+        self.engine.next_wakeup().map(Instant::as_nanos)
+    }
+
+    /// Checks that the engine has announced all its work: before that time, a wake-up does nothing.
+    fn wake_early(&mut self) {
+        let announced = self.next_wakeup();
+        if announced.is_none_or(|at| self.now < at) {
+            self.engine.wake(self.time());
+            if let Some(output) = self.engine.poll_output() {
+                let message = self.watch.output(self.now, &output);
+                let output = message.map_or(format!("{output:?}"), |sent| format!("{sent:?}"));
+                panic!(
+                    "a lost wake-up: {output} at {}, announced {announced:?}",
+                    self.now
+                );
+            }
+        }
     }
 
     fn handle_event(&mut self, scheduled: SimEvent) {
@@ -340,7 +364,7 @@ impl World {
                 self.wake_at = None;
                 self.engine.wake(self.time());
                 self.pump();
-                let due = self.engine.next_wakeup().is_some_and(|at| at <= self.now);
+                let due = self.next_wakeup().is_some_and(|at| at <= self.now);
                 assert!(!due, "woken in vain: a wake-up that stays due");
             }
         }
@@ -405,7 +429,7 @@ impl World {
                 output => panic!("no command has an archive: {output:?}"),
             }
         }
-        let Some(wake) = self.engine.next_wakeup() else {
+        let Some(wake) = self.next_wakeup() else {
             return;
         };
         // Timers are late more often than not.

@@ -1,7 +1,8 @@
-//! Producer and consumer state. Requests are handled in `endpoints`, `producers` and `consumers`.
+//! Producer and consumer state. Requests are handled in `lifecycle`, `producers` and `consumers`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nervix_wire::types::{ProducerAdmission, SubmissionRefusal};
@@ -12,12 +13,13 @@ use crate::api::{
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::servers::Backoff;
+use crate::time::{Instant, Wakeup};
 
 /// Identifies an attachment by its exchange and the request id of its open (P-2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct AttachmentId {
-    pub(super) conn: ConnId,
-    pub(super) id: u64,
+pub(crate) struct AttachmentId {
+    pub(crate) conn: ConnId,
+    pub(crate) id: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,11 +29,11 @@ pub(super) enum AttachState {
     Closing {
         attachment: AttachmentId,
         sent: bool,
-        due: u64,
+        due: Instant,
     },
     /// Detached; reopened at `due`, or as soon afterwards as there is a connection.
     Interrupted {
-        due: u64,
+        due: Instant,
     },
     Restoring(ConnId),
     ReopenRequired(ReopenReason, Option<OpenRefusal>),
@@ -45,7 +47,7 @@ pub(super) struct Endpoint {
     pub(super) contract: Arc<Contract>,
     pub(super) attach_state: AttachState,
     /// The time of the latest attach.
-    pub(super) attached_at: u64,
+    pub(super) attached_at: Instant,
     pub(super) backoff: Backoff,
     /// Pending close calls.
     pub(super) close_calls: Vec<CallId>,
@@ -65,105 +67,10 @@ pub(super) enum Side {
 pub(super) struct PendingOpen {
     pub(super) role: Role,
     pub(super) request: OpenRequest,
-    pub(super) deadline: u64,
-    pub(super) due: u64,
+    pub(super) deadline: Instant,
+    pub(super) due: Instant,
     pub(super) backoff: Backoff,
     pub(super) in_flight: Option<ConnId>,
-}
-
-/// A session's endpoints and their pending calls.
-#[derive(Debug, Default)]
-pub(super) struct Endpoints {
-    pub(super) next: u64,
-    pub(super) by_id: BTreeMap<EndpointId, Endpoint>,
-    pub(super) opens: BTreeMap<CallId, PendingOpen>,
-    pub(super) settles: BTreeMap<CallId, PendingSettlement>,
-    /// Orphaned attachments to close, each with its earliest send time.
-    pub(super) releases: Vec<(AttachmentId, Role, u64)>,
-    /// Backoff for releases that the server rejected as busy.
-    pub(super) release_backoff: Backoff,
-}
-
-impl Endpoints {
-    /// Returns whether any endpoint is attached to this exchange.
-    pub(super) fn any_attached_on(&self, conn: ConnId) -> bool {
-        self.by_id.values().any(|endpoint| {
-            endpoint
-                .attachment_id()
-                .is_some_and(|attachment| attachment.conn == conn)
-        })
-    }
-
-    /// Returns whether a call is waiting for an endpoint to be opened or restored.
-    pub(super) fn has_waiting_call(&self) -> bool {
-        !self.opens.is_empty() || self.by_id.values().any(Endpoint::has_waiter)
-    }
-
-    pub(super) fn any_interrupted(&self) -> bool {
-        self.by_id
-            .values()
-            .any(|endpoint| matches!(endpoint.attach_state, AttachState::Interrupted { .. }))
-    }
-
-    pub(super) fn find(&self, attachment: AttachmentId) -> Option<EndpointId> {
-        self.by_id
-            .iter()
-            .find(|(_, endpoint)| endpoint.attachment_id() == Some(attachment))
-            .map(|(id, _)| *id)
-    }
-
-    /// Returns the earliest retry time. Restorations count only if an exchange is `open`.
-    pub(super) fn next_due(&self, open: bool) -> Option<u64> {
-        let mut due: Vec<u64> = Vec::new();
-        due.extend(
-            self.opens
-                .values()
-                .filter(|open| open.in_flight.is_none() && open.due > 0)
-                .map(|open| open.due),
-        );
-        due.extend(
-            self.settles
-                .values()
-                .filter(|entry| !entry.in_flight && entry.due > 0)
-                .map(|entry| entry.due),
-        );
-        due.extend(self.releases.iter().map(|(_, _, at)| *at));
-        for endpoint in self.by_id.values() {
-            if let (AttachState::Interrupted { due: at }, true) = (endpoint.attach_state, open) {
-                due.push(at);
-            }
-            if let AttachState::Closing {
-                sent: false,
-                due: at,
-                ..
-            } = endpoint.attach_state
-            {
-                due.push(at);
-            }
-            if let AttachState::Attached(_) = endpoint.attach_state {
-                due.extend(match &endpoint.side {
-                    Side::Producer(producer) => producer.next_due(),
-                    Side::Consumer(consumer) => consumer.next_due(),
-                });
-            }
-        }
-        due.into_iter().min()
-    }
-
-    /// Returns the earliest deadline among the pending calls.
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        let opens = self.opens.values().map(|open| open.deadline);
-        let settlements = self.settles.values().map(|entry| entry.deadline);
-        let submits = self
-            .by_id
-            .values()
-            .filter(|endpoint| !matches!(endpoint.attach_state, AttachState::Attached(_)))
-            .filter_map(|endpoint| match &endpoint.side {
-                Side::Producer(producer) => producer.next_deadline(),
-                Side::Consumer(_) => None,
-            });
-        opens.chain(settlements).chain(submits).min()
-    }
 }
 
 impl Endpoint {
@@ -173,7 +80,7 @@ impl Endpoint {
         contract: Contract,
         attachment: AttachmentId,
         admission: ProducerAdmission,
-        since: u64,
+        since: Instant,
     ) -> Self {
         let side = match role {
             Role::Producer => Side::Producer(Producer::new(admission)),
@@ -264,7 +171,7 @@ pub(super) struct Submit {
     pub(super) call: CallId,
     pub(super) batch: Bytes,
     /// Applies only while the producer is detached. Backpressure has no time limit.
-    pub(super) deadline: u64,
+    pub(super) deadline: Instant,
 }
 
 #[derive(Debug)]
@@ -273,7 +180,7 @@ pub(super) struct Submission {
     pub(super) bytes: u64,
     pub(super) state: SendState,
     /// The delay after the next retryable refusal (P-5).
-    pub(super) wait: u64,
+    pub(super) wait: Duration,
     pub(super) released: bool,
 }
 
@@ -281,7 +188,7 @@ pub(super) struct Submission {
 pub(super) enum SendState {
     /// Waiting for open admission and for `due`.
     Queued {
-        due: u64,
+        due: Instant,
     },
     /// Awaiting a reply, which can arrive even after the attachment ends.
     InFlight(AttachmentId),
@@ -301,23 +208,18 @@ impl Producer {
         }
     }
 
-    /// Returns the earliest retry time of a batch.
-    pub(super) fn next_due(&self) -> Option<u64> {
-        if self.admission != ProducerAdmission::Open {
-            return None;
+    pub(super) fn timers(&self, attached: bool, wakeup: &mut Wakeup) {
+        if !attached {
+            for submit in &self.submits {
+                wakeup.at(submit.deadline);
+            }
+        } else if self.admission == ProducerAdmission::Open {
+            for submission in self.submissions.values() {
+                if let SendState::Queued { due } = submission.state {
+                    wakeup.at(due);
+                }
+            }
         }
-        let retry_times = self
-            .submissions
-            .values()
-            .filter_map(|entry| match entry.state {
-                SendState::Queued { due } if due > 0 => Some(due),
-                _ => None,
-            });
-        retry_times.min()
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.submits.iter().map(|submit| submit.deadline).min()
     }
 
     /// Removes a waiting call and returns its error message.
@@ -334,7 +236,7 @@ impl Producer {
     }
 
     /// Removes the calls that timed out waiting for the producer to be restored.
-    pub(super) fn expire(&mut self, now: u64) -> Vec<CallId> {
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<CallId> {
         let (expired, rest): (VecDeque<Submit>, VecDeque<Submit>) =
             std::mem::take(&mut self.submits)
                 .into_iter()
@@ -428,7 +330,7 @@ pub(super) struct Consumer {
     /// A read is parked on the attachment.
     pub(super) reading: bool,
     /// The earliest time to retry a rejected read.
-    pub(super) due: u64,
+    pub(super) due: Instant,
     pub(super) backoff: Backoff,
     pub(super) ready: Option<Delivery>,
     /// One delivery is fetched before a call asks for it.
@@ -445,15 +347,17 @@ pub(super) struct PendingSettlement {
     pub(super) attachment: AttachmentId,
     pub(super) reference: [u8; 16],
     pub(super) decision: Decision,
-    pub(super) deadline: u64,
-    pub(super) due: u64,
+    pub(super) deadline: Instant,
+    pub(super) due: Instant,
     pub(super) backoff: Backoff,
     pub(super) in_flight: bool,
 }
 
 impl Consumer {
-    pub(super) fn next_due(&self) -> Option<u64> {
-        (self.needs_delivery() && !self.reading && self.due > 0).then_some(self.due)
+    pub(super) fn timers(&self, wakeup: &mut Wakeup) {
+        if self.needs_delivery() && !self.reading {
+            wakeup.at(self.due);
+        }
     }
 
     pub(super) fn needs_delivery(&self) -> bool {

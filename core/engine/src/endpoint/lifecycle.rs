@@ -1,6 +1,7 @@
 //! Opening, closing and restoring producers and consumers (P-1 to P-3, P-8, EC-1, EC-5, EC-6).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use nervix_wire::types::{
     CancellationStage, ClientRequest, CloseEmitterOutcome, CloseEmitterRequest,
@@ -9,61 +10,51 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::endpoint::{
+use super::state::{
     reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, PendingOpen, Side,
 };
-use super::{describe_rejection, is_busy, is_too_large, Engine, MIN_STABLE_NS};
+use super::Endpoints;
 use crate::api::{
-    truncate_message, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind, Now,
+    truncate_message, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind,
     Role, Uncertainty,
 };
+use crate::context::Context;
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
+use crate::engine::{describe_rejection, is_busy, is_too_large, MIN_STABLE};
 use crate::exchange::{PendingRequest, SendError};
 use crate::servers::{Backoff, BACKGROUND_BACKOFF, RETRY_BACKOFF};
+use crate::time::Instant;
 
-impl Engine {
+impl Endpoints {
     // ---- calls
 
-    pub(super) fn open_endpoint(
+    pub(crate) fn open(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         call: CallId,
         role: Role,
         request: OpenRequest,
     ) {
-        // An abandoned transaction is about to end, so the open can wait for it.
-        if self.holds_transaction() && self.transaction_domain().is_some() {
-            let refusal = OpenRefusal::InTransaction;
-            let message = "cannot open an endpoint while the session holds a transaction: \
-                           COMMIT or REVERT it first";
-            let error = Error {
-                refusal: Some(refusal),
-                ..Error::new(ErrorKind::Rejected, message)
-            };
-            self.finish(call, Err(error));
-            return;
-        }
-        let deadline = now.mono.saturating_add(self.config.retry_timeout);
+        let deadline = cx.deadline();
         let backoff = Backoff::default();
-        self.endpoints.opens.insert(
+        self.opens.insert(
             call,
             PendingOpen {
                 role,
                 request,
                 deadline,
-                due: 0,
+                due: Instant::ORIGIN,
                 backoff,
                 in_flight: None,
             },
         );
-        self.expedite_reconnect(now);
     }
 
     /// Stops an endpoint's traffic and, when it is attached, asks the server to release it.
-    pub(super) fn close_endpoint(&mut self, call: Option<CallId>, id: EndpointId) {
-        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
+    pub(crate) fn close(&mut self, cx: &mut Context, call: Option<CallId>, id: EndpointId) {
+        let Some(endpoint) = self.by_id.get_mut(&id) else {
             if let Some(call) = call {
-                self.finish(call, Ok(CallResult::Closed));
+                cx.finish(call, Ok(CallResult::Closed));
             }
             return;
         };
@@ -77,7 +68,7 @@ impl Engine {
                 endpoint.attach_state = AttachState::Closing {
                     attachment,
                     sent: false,
-                    due: 0,
+                    due: Instant::ORIGIN,
                 };
                 endpoint.backoff.reset();
                 endpoint.close_calls.extend(call);
@@ -87,41 +78,41 @@ impl Engine {
             _ => {
                 endpoint.attach_state = AttachState::Closed;
                 if let Some(call) = call {
-                    self.finish(call, Ok(CallResult::Closed));
+                    cx.finish(call, Ok(CallResult::Closed));
                 }
             }
         }
-        self.fail_waiting_calls(id, &Error::new(ErrorKind::Closed, message), message);
-        self.forget_endpoint(id);
+        self.fail_waiting_calls(cx, id, &Error::new(ErrorKind::Closed, message), message);
+        self.forget_if_freed(cx, id);
     }
 
     /// Stops a pending endpoint call. Returns whether it was found.
-    pub(super) fn stop_endpoint_call(
+    pub(crate) fn stop(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         call: CallId,
         kind: ErrorKind,
         reason: &str,
     ) -> bool {
-        if let Some(open) = self.endpoints.opens.remove(&call) {
+        if let Some(open) = self.opens.remove(&call) {
             if let Some(conn) = open.in_flight {
-                self.cancel_request(now, conn, PendingRequest::Open(call, open.role));
+                cx.cancel_request(conn, PendingRequest::Open(call, open.role));
             }
-            self.finish(
+            cx.finish(
                 call,
                 Err(Error::new(kind, format!("nothing was opened: {reason}"))),
             );
             return true;
         }
-        if self.stop_settlement(call, kind, reason) {
+        if self.stop_settlement(cx, call, kind, reason) {
             return true;
         }
-        for endpoint in self.endpoints.by_id.values_mut() {
+        for endpoint in self.by_id.values_mut() {
             if let Some(index) = endpoint.close_calls.iter().position(|other| *other == call) {
                 endpoint.close_calls.swap_remove(index);
                 let message =
                     format!("{reason}: the endpoint will finish closing in the background");
-                self.finish(call, Err(Error::new(kind, message)));
+                cx.finish(call, Err(Error::new(kind, message)));
                 return true;
             }
             let message = match &mut endpoint.side {
@@ -129,7 +120,7 @@ impl Engine {
                 Side::Consumer(consumer) => consumer.stop(call, reason),
             };
             if let Some(message) = message {
-                self.finish(call, Err(Error::new(kind, message)));
+                cx.finish(call, Err(Error::new(kind, message)));
                 return true;
             }
         }
@@ -138,69 +129,62 @@ impl Engine {
 
     // ---- accessors
 
-    /// Returns the contract established at open, or `None` for an unknown endpoint.
-    pub fn endpoint_contract(&self, id: EndpointId) -> Option<Arc<Contract>> {
-        self.endpoints
-            .by_id
+    pub(crate) fn contract(&self, id: EndpointId) -> Option<Arc<Contract>> {
+        self.by_id
             .get(&id)
             .map(|endpoint| Arc::clone(&endpoint.contract))
     }
 
-    pub fn endpoint_state(&self, id: EndpointId) -> EndpointState {
-        self.endpoints
-            .by_id
+    pub(crate) fn state(&self, id: EndpointId) -> EndpointState {
+        self.by_id
             .get(&id)
             .map_or(EndpointState::Closed, Endpoint::state)
     }
 
-    /// Returns why the endpoint must be reopened, and the server's refusal if there was one.
-    pub fn reopen_reason(&self, id: EndpointId) -> Option<(ReopenReason, Option<OpenRefusal>)> {
-        match self.endpoints.by_id.get(&id)?.attach_state {
+    pub(crate) fn reopen_reason(
+        &self,
+        id: EndpointId,
+    ) -> Option<(ReopenReason, Option<OpenRefusal>)> {
+        match self.by_id.get(&id)?.attach_state {
             AttachState::ReopenRequired(reason, refusal) => Some((reason, refusal)),
             _ => None,
         }
     }
 
-    /// Frees an endpoint, closing it in the background.
-    pub fn free_endpoint(&mut self, now: Now, id: EndpointId) {
-        self.close_endpoint(None, id);
-        self.drive(now);
-    }
-
     // ---- replies
 
-    pub(super) fn on_endpoint_reply(
+    pub(crate) fn on_reply(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         attachment: AttachmentId,
         pending: PendingRequest,
         body: ReplyBody,
     ) -> Result<(), Violation> {
         match (pending, body) {
             (PendingRequest::Open(call, role), body) => {
-                self.on_open_reply(now, attachment, call, role, body)?
+                self.on_open_reply(cx, attachment, call, role, body)?
             }
             (PendingRequest::Restore(id, role), body) => {
-                self.on_restore_reply(now, attachment, id, role, body)?
+                self.on_restore_reply(cx, attachment, id, role, body)?
             }
             (PendingRequest::Submit(id, submission), body) => {
-                self.on_submit_reply(now, id, submission, body)?
+                self.on_submit_reply(cx, id, submission, body)?
             }
             (PendingRequest::Read(id), body) => {
-                self.on_read_reply(now, attachment.conn, id, body)?
+                self.on_read_reply(cx, attachment.conn, id, body)?
             }
-            (PendingRequest::Settle(call), body) => self.on_settle_reply(now, call, body)?,
+            (PendingRequest::Settle(call), body) => self.on_settle_reply(cx, call, body)?,
             // A busy server has not released the attachment, so retry (C-6).
             (PendingRequest::Close(id, _), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
             {
-                if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+                if let Some(endpoint) = self.by_id.get_mut(&id) {
                     if let AttachState::Closing { attachment, .. } = endpoint.attach_state {
-                        let wait = endpoint.backoff.next(RETRY_BACKOFF, &mut self.jitter);
+                        let wait = endpoint.backoff.next(RETRY_BACKOFF, cx.jitter);
                         endpoint.attach_state = AttachState::Closing {
                             attachment,
                             sent: false,
-                            due: now.mono.saturating_add(wait),
+                            due: cx.now + wait,
                         };
                     }
                 }
@@ -208,17 +192,12 @@ impl Engine {
             (PendingRequest::Release(id, role), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
             {
-                let wait = self
-                    .endpoints
-                    .release_backoff
-                    .next(RETRY_BACKOFF, &mut self.jitter);
+                let wait = self.release_backoff.next(RETRY_BACKOFF, cx.jitter);
                 let attachment = AttachmentId {
                     conn: attachment.conn,
                     id,
                 };
-                self.endpoints
-                    .releases
-                    .push((attachment, role, now.mono.saturating_add(wait)));
+                self.releases.push((attachment, role, cx.now + wait));
             }
             (
                 PendingRequest::Close(id, _),
@@ -226,14 +205,14 @@ impl Engine {
                 | ReplyBody::CloseEmitterOutcome(CloseEmitterOutcome { .. })
                 | ReplyBody::RequestRejected(_)
                 | ReplyBody::RequestCancelled(_),
-            ) => self.on_closed(id),
+            ) => self.on_closed(cx, id),
             (
                 PendingRequest::Release(..),
                 ReplyBody::CloseIngestorOutcome(_)
                 | ReplyBody::CloseEmitterOutcome(_)
                 | ReplyBody::RequestRejected(_)
                 | ReplyBody::RequestCancelled(_),
-            ) => self.endpoints.release_backoff.reset(),
+            ) => self.release_backoff.reset(),
             _ => {
                 return Err(Violation::new(
                     "C-4",
@@ -277,43 +256,35 @@ impl Engine {
 
     fn on_open_reply(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         attachment: AttachmentId,
         call: CallId,
         role: Role,
         body: ReplyBody,
     ) -> Result<(), Violation> {
         let reply = Self::parse_open_reply(role, body)?;
-        if let (OpenReply::Accepted(contract, _), Some(open)) =
-            (&reply, self.endpoints.opens.get(&call))
-        {
+        if let (OpenReply::Accepted(contract, _), Some(open)) = (&reply, self.opens.get(&call)) {
             contract.validate(&open.request)?;
         }
         // Release an attachment that no caller will receive (C-9).
-        let waiting = self.endpoints.opens.remove(&call);
+        let waiting = self.opens.remove(&call);
         let orphaned = waiting.is_none() && matches!(reply, OpenReply::Accepted(..));
         if orphaned || reply.may_have_opened() {
-            self.release_orphan(now, attachment, role);
+            self.release_orphan(cx, attachment, role);
         }
         let Some(mut open) = waiting else {
             return Ok(());
         };
         match reply {
             OpenReply::Accepted(contract, admission) => {
-                let id = EndpointId(self.endpoints.next);
-                self.endpoints.next = self.endpoints.next.saturating_add(1);
-                let endpoint = Endpoint::new(
-                    role,
-                    open.request,
-                    contract,
-                    attachment,
-                    admission,
-                    now.mono,
-                );
+                let id = EndpointId(self.next);
+                self.next = self.next.saturating_add(1);
+                let endpoint =
+                    Endpoint::new(role, open.request, contract, attachment, admission, cx.now);
                 let contract = Arc::clone(&endpoint.contract);
                 // Register it first, so that the server's next frame finds it (P-2).
-                self.endpoints.by_id.insert(id, endpoint);
-                self.finish(call, Ok(CallResult::Endpoint(id, contract)));
+                self.by_id.insert(id, endpoint);
+                cx.finish(call, Ok(CallResult::Endpoint(id, contract)));
             }
             OpenReply::Refused(refusal, message) => {
                 let message = format!(
@@ -325,17 +296,15 @@ impl Engine {
                     refusal: Some(refusal),
                     ..Error::new(ErrorKind::Rejected, message)
                 };
-                self.finish(call, Err(error));
+                cx.finish(call, Err(error));
             }
             OpenReply::Rejected(rejected) if is_busy(&rejected) => {
-                open.due = now
-                    .mono
-                    .saturating_add(open.backoff.next(RETRY_BACKOFF, &mut self.jitter));
+                open.due = cx.retry_at(&mut open.backoff, RETRY_BACKOFF);
                 open.in_flight = None;
-                self.endpoints.opens.insert(call, open);
+                self.opens.insert(call, open);
             }
             OpenReply::Rejected(rejected) => {
-                self.finish(
+                cx.finish(
                     call,
                     Err(Error::new(
                         ErrorKind::Rejected,
@@ -344,7 +313,7 @@ impl Engine {
                 );
             }
             OpenReply::Cancelled(_) => {
-                self.finish(
+                cx.finish(
                     call,
                     Err(Error::new(
                         ErrorKind::Cancelled,
@@ -358,21 +327,21 @@ impl Engine {
 
     fn on_restore_reply(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         attachment: AttachmentId,
         id: EndpointId,
         role: Role,
         body: ReplyBody,
     ) -> Result<(), Violation> {
         let reply = Self::parse_open_reply(role, body)?;
-        let restoring =
-            self.endpoints.by_id.get_mut(&id).filter(|endpoint| {
-                endpoint.attach_state == AttachState::Restoring(attachment.conn)
-            });
+        let restoring = self
+            .by_id
+            .get_mut(&id)
+            .filter(|endpoint| endpoint.attach_state == AttachState::Restoring(attachment.conn));
         let Some(endpoint) = restoring else {
             // The endpoint was closed during the restoration (P-8, EC-6).
             if reply.may_have_opened() || matches!(reply, OpenReply::Accepted(..)) {
-                self.release_orphan(now, attachment, role);
+                self.release_orphan(cx, attachment, role);
             }
             return Ok(());
         };
@@ -382,54 +351,59 @@ impl Engine {
                 match endpoint.contract.detect_change(&contract) {
                     None => {
                         endpoint.attach_state = AttachState::Attached(attachment);
-                        endpoint.attached_at = now.mono;
+                        endpoint.attached_at = cx.now;
                         if let Side::Producer(producer) = &mut endpoint.side {
                             producer.admission = admission;
                         }
                         let request = &endpoint.request;
                         let name = format!("{}.{}", request.domain, request.endpoint);
-                        self.log.info(format!("reopened {name}"));
+                        cx.log.info(format!("reopened {name}"));
                     }
                     Some(reason) => {
-                        self.require_reopen(id, reason, None);
-                        self.release_orphan(now, attachment, role);
+                        self.require_reopen(cx, id, reason, None);
+                        self.release_orphan(cx, attachment, role);
                     }
                 }
             }
             OpenReply::Refused(refusal, _) if !refusal.is_temporary() => {
                 let (reason, refusal) = refusal.reopen_reason();
-                self.require_reopen(id, reason, refusal);
+                self.require_reopen(cx, id, reason, refusal);
             }
             // An invalid request must not be resent unchanged (C-8).
             OpenReply::Rejected(rejected) if !is_busy(&rejected) && !is_too_large(&rejected) => {
-                self.require_reopen(id, ReopenReason::ProtocolViolated, None);
+                self.require_reopen(cx, id, ReopenReason::ProtocolViolated, None);
             }
             OpenReply::Refused(..) | OpenReply::Rejected(_) | OpenReply::Cancelled(_) => {
-                self.on_restoration_refused(now, id);
+                self.on_restoration_refused(cx, id);
             }
         }
         if may_have_opened {
-            self.release_orphan(now, attachment, role);
+            self.release_orphan(cx, attachment, role);
         }
         Ok(())
     }
 
     /// Schedules another restoration attempt with backoff.
-    pub(super) fn on_restoration_refused(&mut self, now: Now, id: EndpointId) {
-        if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+    pub(crate) fn on_restoration_refused(&mut self, cx: &mut Context, id: EndpointId) {
+        if let Some(endpoint) = self.by_id.get_mut(&id) {
             if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
-                let wait = endpoint.backoff.next(BACKGROUND_BACKOFF, &mut self.jitter);
-                endpoint.attach_state = AttachState::Interrupted {
-                    due: now.mono.saturating_add(wait),
-                };
+                let wait = endpoint.backoff.next(BACKGROUND_BACKOFF, cx.jitter);
+                endpoint.attach_state = AttachState::Interrupted { due: cx.now + wait };
             }
         }
     }
 
+    /// Sends an open again, after its exchange was lost.
+    pub(crate) fn resend_open(&mut self, call: CallId) {
+        if let Some(open) = self.opens.get_mut(&call) {
+            open.in_flight = None;
+        }
+    }
+
     /// Handles an endpoint request whose exchange was lost before the reply.
-    pub(super) fn on_endpoint_request_lost(
+    pub(crate) fn on_request_lost(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         pending: PendingRequest,
         kind: ErrorKind,
         text: &str,
@@ -437,7 +411,7 @@ impl Engine {
         let failed = match pending {
             PendingRequest::Open(call, _) => {
                 let error = Error::new(kind, format!("nothing was opened: {text}"));
-                self.endpoints.opens.remove(&call).map(|_| (call, error))
+                self.opens.remove(&call).map(|_| (call, error))
             }
             PendingRequest::Settle(call) => {
                 let message = format!(
@@ -445,32 +419,31 @@ impl Engine {
                      otherwise it is redelivered with the same identity"
                 );
                 let error = Error::new(ErrorKind::Uncertain, message);
-                self.endpoints.settles.remove(&call).map(|_| (call, error))
+                self.settles.remove(&call).map(|_| (call, error))
             }
             PendingRequest::Restore(id, _) => {
-                if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+                if let Some(endpoint) = self.by_id.get_mut(&id) {
                     if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
-                        endpoint.attach_state = AttachState::Interrupted { due: now.mono };
+                        endpoint.attach_state = AttachState::Interrupted { due: cx.now };
                     }
                 }
                 None
             }
             PendingRequest::Submit(id, submission) => {
                 let outcome = unknown_outcome(Uncertainty::SessionLost, text);
-                self.resolve_in_flight(id, submission, outcome);
+                self.resolve_in_flight(cx, id, submission, outcome);
                 None
             }
             _ => None,
         };
         if let Some((call, error)) = failed {
-            self.finish(call, Err(error));
+            cx.finish(call, Err(error));
         }
     }
 
     /// Ends every attachment on a lost exchange (P-8, EC-5).
-    pub(super) fn detach_endpoints(&mut self, now: Now, conn: ConnId, text: &str) {
+    pub(crate) fn on_exchange_lost(&mut self, cx: &mut Context, conn: ConnId, text: &str) {
         let lost: Vec<EndpointId> = self
-            .endpoints
             .by_id
             .iter()
             .filter(|(_, endpoint)| {
@@ -481,16 +454,15 @@ impl Engine {
             .map(|(id, _)| *id)
             .collect();
         for id in lost {
-            self.resolve_unsent(id, text);
+            self.resolve_unsent(cx, id, text);
             let closing = self
-                .endpoints
                 .by_id
                 .get(&id)
                 .is_some_and(|entry| matches!(entry.attach_state, AttachState::Closing { .. }));
             if closing {
-                self.on_released(id);
+                self.on_released(cx, id);
             } else {
-                self.on_detached(now, id, text, true);
+                self.on_detached(cx, id, text, true);
             }
         }
     }
@@ -499,30 +471,28 @@ impl Engine {
     /// back off, to avoid a tight loop with a server that ends each one immediately.
     pub(super) fn on_detached(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         id: EndpointId,
         reason: &str,
         session_lost: bool,
     ) {
-        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
+        let Some(endpoint) = self.by_id.get_mut(&id) else {
             return;
         };
-        let short_lived = now.mono.saturating_sub(endpoint.attached_at) < MIN_STABLE_NS;
+        let short_lived = cx.now.since(endpoint.attached_at) < MIN_STABLE;
         if !short_lived {
             endpoint.backoff.reset();
         }
         let wait = if short_lived && !session_lost {
-            endpoint.backoff.next(RETRY_BACKOFF, &mut self.jitter)
+            endpoint.backoff.next(RETRY_BACKOFF, cx.jitter)
         } else {
-            0
+            Duration::ZERO
         };
-        endpoint.attach_state = AttachState::Interrupted {
-            due: now.mono.saturating_add(wait),
-        };
+        endpoint.attach_state = AttachState::Interrupted { due: cx.now + wait };
         if let Side::Producer(producer) = &mut endpoint.side {
             // Time spent waiting for credit does not count against the restoration.
             for submit in &mut producer.submits {
-                submit.deadline = now.mono.saturating_add(self.config.retry_timeout);
+                submit.deadline = cx.deadline();
             }
         }
         if let Side::Consumer(consumer) = &mut endpoint.side {
@@ -536,7 +506,7 @@ impl Engine {
             // for the restoration.
             match consumer.waiting.pop_front() {
                 None => consumer.interrupted = Some(message),
-                Some(call) => self.finish(call, Err(Error::new(ErrorKind::Interrupted, message))),
+                Some(call) => cx.finish(call, Err(Error::new(ErrorKind::Interrupted, message))),
             }
         }
     }
@@ -544,45 +514,47 @@ impl Engine {
     /// Marks the endpoint as impossible to restore.
     pub(super) fn require_reopen(
         &mut self,
+        cx: &mut Context,
         id: EndpointId,
         reason: ReopenReason,
         refusal: Option<OpenRefusal>,
     ) {
-        if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+        if let Some(endpoint) = self.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::ReopenRequired(reason, refusal);
         }
         let error = reopen_error(reason, refusal);
-        self.fail_waiting_calls(id, &error, &error.message);
-        self.forget_endpoint(id);
+        self.fail_waiting_calls(cx, id, &error, &error.message);
+        self.forget_if_freed(cx, id);
     }
 
     /// Completes a close. No further outcomes will arrive.
-    pub(super) fn on_closed(&mut self, id: EndpointId) {
-        self.resolve_all(id, Uncertainty::Interrupted, "the producer was closed");
-        self.on_released(id);
+    pub(super) fn on_closed(&mut self, cx: &mut Context, id: EndpointId) {
+        self.resolve_all(cx, id, Uncertainty::Interrupted, "the producer was closed");
+        self.on_released(cx, id);
     }
 
     /// Marks the endpoint closed and completes its close calls.
-    pub(super) fn on_released(&mut self, id: EndpointId) {
-        if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+    pub(super) fn on_released(&mut self, cx: &mut Context, id: EndpointId) {
+        if let Some(endpoint) = self.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::Closed;
             for call in std::mem::take(&mut endpoint.close_calls) {
-                self.finish(call, Ok(CallResult::Closed));
+                cx.finish(call, Ok(CallResult::Closed));
             }
         }
-        self.forget_endpoint(id);
+        self.forget_if_freed(cx, id);
     }
 
     /// Fails an endpoint's waiting calls and unsent batches.
-    pub(super) fn fail_waiting_calls(&mut self, id: EndpointId, error: &Error, message: &str) {
+    pub(super) fn fail_waiting_calls(
+        &mut self,
+        cx: &mut Context,
+        id: EndpointId,
+        error: &Error,
+        message: &str,
+    ) {
         let mut calls = Vec::new();
         let mut resolved = Vec::new();
-        match self
-            .endpoints
-            .by_id
-            .get_mut(&id)
-            .map(|endpoint| &mut endpoint.side)
-        {
+        match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {
             Some(Side::Producer(producer)) => {
                 calls = producer.drain_submits();
                 resolved = producer.refuse_unsent(message);
@@ -593,12 +565,12 @@ impl Engine {
             None => {}
         }
         for call in calls {
-            self.finish(call, Err(error.clone()));
+            cx.finish(call, Err(error.clone()));
         }
-        self.report_outcomes(resolved);
+        self.report_outcomes(cx, resolved);
     }
 
-    pub(super) fn forget_endpoint(&mut self, id: EndpointId) {
+    pub(super) fn forget_if_freed(&mut self, cx: &mut Context, id: EndpointId) {
         let is_finished = |endpoint: &Endpoint| {
             endpoint.freed
                 && matches!(
@@ -606,14 +578,14 @@ impl Engine {
                     AttachState::Closed | AttachState::ReopenRequired(..)
                 )
         };
-        if self.endpoints.by_id.get(&id).is_some_and(is_finished) {
+        if self.by_id.get(&id).is_some_and(is_finished) {
             if let Some(Endpoint {
                 side: Side::Producer(producer),
                 ..
-            }) = self.endpoints.by_id.remove(&id)
+            }) = self.by_id.remove(&id)
             {
                 for (call, _) in producer.rejoins {
-                    self.finish(
+                    cx.finish(
                         call,
                         Err(Error::new(ErrorKind::Closed, "the producer was freed")),
                     );
@@ -623,139 +595,128 @@ impl Engine {
     }
 
     /// Queues a close request for an orphaned attachment.
-    fn release_orphan(&mut self, now: Now, attachment: AttachmentId, role: Role) {
-        self.endpoints.releases.push((attachment, role, 0));
-        self.send_releases(now);
+    fn release_orphan(&mut self, cx: &mut Context, attachment: AttachmentId, role: Role) {
+        self.releases.push((attachment, role, Instant::ORIGIN));
+        self.send_releases(cx);
     }
 
-    fn send_releases(&mut self, now: Now) {
-        for (attachment, role, due) in std::mem::take(&mut self.endpoints.releases) {
-            let must_retry = due > now.mono || {
+    fn send_releases(&mut self, cx: &mut Context) {
+        for (attachment, role, due) in std::mem::take(&mut self.releases) {
+            let must_retry = due > cx.now || {
                 let request = close_request(role, attachment.id);
                 let pending = PendingRequest::Release(attachment.id, role);
                 matches!(
-                    self.send(now, attachment.conn, pending, request),
+                    cx.send(attachment.conn, pending, request),
                     Err(SendError::Full)
                 )
             };
             // Attachments on a lost exchange need no release.
-            if must_retry && self.exchanges.contains_key(&attachment.conn) {
-                self.endpoints.releases.push((attachment, role, due));
+            if must_retry && cx.exchanges.contains_key(&attachment.conn) {
+                self.releases.push((attachment, role, due));
             }
         }
     }
 
     // ---- progress
 
-    pub(super) fn expire_endpoint_calls(&mut self, now: Now) {
+    pub(crate) fn expire(&mut self, cx: &mut Context, unanswered: &str) {
         let expired: Vec<CallId> = self
-            .endpoints
             .opens
             .iter()
-            .filter(|(_, open)| open.deadline <= now.mono)
+            .filter(|(_, open)| open.deadline <= cx.now)
             .map(|(call, _)| *call)
             .collect();
         for call in expired {
-            if let Some(open) = self.endpoints.opens.remove(&call) {
+            if let Some(open) = self.opens.remove(&call) {
                 if let Some(conn) = open.in_flight {
-                    self.cancel_request(now, conn, PendingRequest::Open(call, open.role));
+                    cx.cancel_request(conn, PendingRequest::Open(call, open.role));
                 }
-                let reason = self.with_connect_error("no reply arrived within the retry timeout");
-                let message = format!("nothing was opened: {reason}");
-                self.finish(call, Err(Error::new(ErrorKind::Transport, message)));
+                let message = format!("nothing was opened: {unanswered}");
+                cx.finish(call, Err(Error::new(ErrorKind::Transport, message)));
             }
         }
-        self.expire_settlements(now);
+        self.expire_settlements(cx);
         let mut expired = Vec::new();
-        for endpoint in self.endpoints.by_id.values_mut() {
+        for endpoint in self.by_id.values_mut() {
             match (&mut endpoint.side, endpoint.attach_state) {
                 (_, AttachState::Attached(_)) | (Side::Consumer(_), _) => {}
-                (Side::Producer(producer), _) => expired.extend(producer.expire(now.mono)),
+                (Side::Producer(producer), _) => expired.extend(producer.expire(cx.now)),
             }
         }
         for call in expired {
             let message = "nothing was submitted: the producer could not be restored within the \
                            retry timeout";
-            self.finish(call, Err(Error::new(ErrorKind::Transport, message)));
+            cx.finish(call, Err(Error::new(ErrorKind::Transport, message)));
         }
     }
 
-    /// Restores interrupted endpoints, then opens new ones.
-    pub(super) fn open_endpoints(&mut self, now: Now) -> bool {
-        let Some(conn) = self.current else {
-            return false;
-        };
-        if self.forbids_restoring(conn) {
-            return true;
-        }
-        let restorable: Vec<EndpointId> = self
-            .endpoints
-            .by_id
+    /// Restores interrupted endpoints, then opens new ones. Returns false if the exchange is full.
+    pub(crate) fn send_opens(&mut self, cx: &mut Context, conn: ConnId) -> bool {
+        let restorable: Vec<EndpointId> = self.by_id
             .iter()
             .filter(|(_, endpoint)| {
-                matches!(endpoint.attach_state, AttachState::Interrupted { due } if due <= now.mono)
+                matches!(endpoint.attach_state, AttachState::Interrupted { due } if due <= cx.now)
             })
             .map(|(id, _)| *id)
             .collect();
         for id in restorable {
-            let Some(endpoint) = self.endpoints.by_id.get(&id) else {
+            let Some(endpoint) = self.by_id.get(&id) else {
                 continue;
             };
             let role = endpoint.role();
             let request = open_request(role, &endpoint.request);
-            if self
-                .send(now, conn, PendingRequest::Restore(id, role), request)
+            if cx
+                .send(conn, PendingRequest::Restore(id, role), request)
                 .is_err()
             {
                 return false;
             }
-            if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+            if let Some(endpoint) = self.by_id.get_mut(&id) {
                 endpoint.attach_state = AttachState::Restoring(conn);
             }
         }
         let ready: Vec<CallId> = self
-            .endpoints
             .opens
             .iter()
-            .filter(|(_, open)| open.in_flight.is_none() && open.due <= now.mono)
+            .filter(|(_, open)| open.in_flight.is_none() && open.due <= cx.now)
             .map(|(call, _)| *call)
             .collect();
         for call in ready {
-            let Some(open) = self.endpoints.opens.get(&call) else {
+            let Some(open) = self.opens.get(&call) else {
                 continue;
             };
             let role = open.role;
             let request = open_request(role, &open.request);
-            match self.send(now, conn, PendingRequest::Open(call, role), request) {
+            match cx.send(conn, PendingRequest::Open(call, role), request) {
                 Ok(()) => {
-                    if let Some(open) = self.endpoints.opens.get_mut(&call) {
+                    if let Some(open) = self.opens.get_mut(&call) {
                         open.in_flight = Some(conn);
                     }
                 }
                 Err(SendError::Full) => return false,
                 Err(SendError::Refused(refusal)) => {
-                    self.endpoints.opens.remove(&call);
+                    self.opens.remove(&call);
                     let message = format!("the expected fields cannot be sent: {refusal}");
-                    self.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
+                    cx.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
                 }
             }
         }
         true
     }
 
-    pub(super) fn drive_endpoints(&mut self, now: Now) {
-        self.send_releases(now);
-        for id in self.endpoints.by_id.keys().copied().collect::<Vec<_>>() {
-            self.admit(id);
-            self.send_batches(now, id);
-            self.read(now, id);
-            self.send_close(now, id);
+    pub(crate) fn drive(&mut self, cx: &mut Context) {
+        self.send_releases(cx);
+        for id in self.by_id.keys().copied().collect::<Vec<_>>() {
+            self.admit(cx, id);
+            self.send_batches(cx, id);
+            self.read(cx, id);
+            self.send_close(cx, id);
         }
-        self.send_settlements(now);
+        self.send_settlements(cx);
     }
 
-    fn send_close(&mut self, now: Now, id: EndpointId) {
-        let Some(endpoint) = self.endpoints.by_id.get(&id) else {
+    fn send_close(&mut self, cx: &mut Context, id: EndpointId) {
+        let Some(endpoint) = self.by_id.get(&id) else {
             return;
         };
         let AttachState::Closing {
@@ -766,14 +727,14 @@ impl Engine {
         else {
             return;
         };
-        if due > now.mono {
+        if due > cx.now {
             return;
         }
         let role = endpoint.role();
         let request = close_request(role, attachment.id);
         let pending = PendingRequest::Close(id, role);
-        if self.send(now, attachment.conn, pending, request).is_ok() {
-            if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+        if cx.send(attachment.conn, pending, request).is_ok() {
+            if let Some(endpoint) = self.by_id.get_mut(&id) {
                 endpoint.attach_state = AttachState::Closing {
                     attachment,
                     sent: true,
@@ -783,27 +744,27 @@ impl Engine {
         }
     }
 
-    pub(super) fn close_every_endpoint(&mut self, reason: &str) {
-        for id in self.endpoints.by_id.keys().copied().collect::<Vec<_>>() {
-            self.resolve_all(id, Uncertainty::SessionLost, reason);
-            self.on_closed(id);
+    pub(crate) fn close_all(&mut self, cx: &mut Context, reason: &str) {
+        for id in self.by_id.keys().copied().collect::<Vec<_>>() {
+            self.resolve_all(cx, id, Uncertainty::SessionLost, reason);
+            self.on_closed(cx, id);
         }
     }
 
     /// Fails all pending endpoint calls when the session closes.
-    pub(super) fn fail_endpoint_calls(&mut self, error: &Error) {
+    pub(crate) fn fail_calls(&mut self, cx: &mut Context, error: &Error) {
         let mut calls: Vec<CallId> = Vec::new();
-        calls.extend(std::mem::take(&mut self.endpoints.opens).into_keys());
-        for endpoint in self.endpoints.by_id.values_mut() {
+        calls.extend(std::mem::take(&mut self.opens).into_keys());
+        for endpoint in self.by_id.values_mut() {
             calls.extend(match &mut endpoint.side {
                 Side::Producer(producer) => producer.drain(),
                 Side::Consumer(consumer) => consumer.refuse(),
             });
         }
         for call in calls {
-            self.finish(call, Err(error.clone()));
+            cx.finish(call, Err(error.clone()));
         }
-        self.fail_settlements(error);
+        self.fail_settlements(cx, error);
     }
 }
 

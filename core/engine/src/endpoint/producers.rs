@@ -1,6 +1,7 @@
 //! Producer credit, batch submission and outcomes (P-4 to P-8, B-14).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nervix_wire::types::{
@@ -9,23 +10,26 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::endpoint::{
+use super::state::{
     not_admitted, reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, Producer,
     SendState, Side, Submission, Submit,
 };
-use super::{describe_rejection, is_busy, is_too_large, Engine};
+use super::Endpoints;
 use crate::api::{
-    truncate_message, CallId, CallResult, EndpointId, Error, ErrorKind, Now, SubmissionOutcome,
+    truncate_message, CallId, CallResult, EndpointId, Error, ErrorKind, SubmissionOutcome,
     SubmissionResult, Uncertainty,
 };
+use crate::context::Context;
 use crate::contract::ReopenReason;
+use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
+use crate::time::Instant;
 
-impl Engine {
-    pub(super) fn submit(&mut self, now: Now, call: CallId, id: EndpointId, batch: Bytes) {
-        let deadline = now.mono.saturating_add(self.config.retry_timeout);
+impl Endpoints {
+    pub(crate) fn submit(&mut self, cx: &mut Context, call: CallId, id: EndpointId, batch: Bytes) {
+        let deadline = cx.deadline();
         let bytes = u64::try_from(batch.len()).unwrap_or(u64::MAX);
-        let error = match self.endpoints.by_id.get_mut(&id) {
+        let error = match self.by_id.get_mut(&id) {
             None => Error::new(ErrorKind::Closed, "the producer was closed"),
             Some(endpoint) => match (&mut endpoint.side, endpoint.attach_state) {
                 (_, AttachState::ReopenRequired(reason, refusal)) => reopen_error(reason, refusal),
@@ -49,20 +53,22 @@ impl Engine {
                         batch,
                         deadline,
                     });
-                    self.expedite_reconnect(now);
                     return;
                 }
             },
         };
-        self.finish(call, Err(error));
+        cx.finish(call, Err(error));
     }
 
-    pub(super) fn rejoin(&mut self, call: CallId, id: EndpointId, submission: u64) {
-        if let Some(Side::Producer(producer)) = self
-            .endpoints
-            .by_id
-            .get_mut(&id)
-            .map(|endpoint| &mut endpoint.side)
+    pub(crate) fn rejoin(
+        &mut self,
+        cx: &mut Context,
+        call: CallId,
+        id: EndpointId,
+        submission: u64,
+    ) {
+        if let Some(Side::Producer(producer)) =
+            self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
         {
             match producer.submissions.get(&submission) {
                 Some(Submission {
@@ -71,7 +77,7 @@ impl Engine {
                 }) => {
                     let outcome = outcome.clone();
                     producer.forget(submission);
-                    self.finish(call, Ok(CallResult::Submission(outcome)));
+                    cx.finish(call, Ok(CallResult::Submission(outcome)));
                     return;
                 }
                 Some(entry) if !entry.released => {
@@ -85,12 +91,11 @@ impl Engine {
             "the producer holds no submission {submission}: its outcome was taken, or it was \
              never submitted"
         );
-        self.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
+        cx.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
     }
 
-    /// Returns the admission state. A detached producer is suspended.
-    pub fn admission(&self, id: EndpointId) -> ProducerAdmission {
-        match self.endpoints.by_id.get(&id) {
+    pub(crate) fn admission(&self, id: EndpointId) -> ProducerAdmission {
+        match self.by_id.get(&id) {
             Some(Endpoint {
                 attach_state: AttachState::Attached(_),
                 side: Side::Producer(producer),
@@ -100,9 +105,8 @@ impl Engine {
         }
     }
 
-    /// Returns `(id, is_resolved)` for each submission whose outcome has not been taken, in order.
-    pub fn pending(&self, id: EndpointId) -> Vec<(u64, bool)> {
-        match self.endpoints.by_id.get(&id).map(|endpoint| &endpoint.side) {
+    pub(crate) fn pending(&self, id: EndpointId) -> Vec<(u64, bool)> {
+        match self.by_id.get(&id).map(|endpoint| &endpoint.side) {
             Some(Side::Producer(producer)) => producer
                 .submissions
                 .iter()
@@ -113,20 +117,12 @@ impl Engine {
         }
     }
 
-    /// Releases a submission and returns its outcome, if any. A later outcome is discarded. Returns
-    /// `None` for an unknown submission.
-    pub fn release_submission(
+    pub(crate) fn release_submission(
         &mut self,
-        now: Now,
         id: EndpointId,
         submission: u64,
     ) -> Option<Option<SubmissionOutcome>> {
-        let released = match self
-            .endpoints
-            .by_id
-            .get_mut(&id)
-            .map(|endpoint| &mut endpoint.side)
-        {
+        match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {
             Some(Side::Producer(producer)) => match producer.submissions.get_mut(&submission) {
                 Some(entry) if !entry.released => match &entry.state {
                     SendState::Resolved(outcome) => {
@@ -142,19 +138,17 @@ impl Engine {
                 _ => None,
             },
             _ => None,
-        };
-        self.drive(now);
-        released
+        }
     }
 
     pub(super) fn on_submit_reply(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         id: EndpointId,
         submission: u64,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
+        let Some(endpoint) = self.by_id.get_mut(&id) else {
             return Ok(());
         };
         let (attach_state, contract) = (endpoint.attach_state, Arc::clone(&endpoint.contract));
@@ -220,12 +214,12 @@ impl Engine {
         };
         if retryable && open {
             entry.state = SendState::Queued {
-                due: now.mono.saturating_add(entry.wait),
+                due: cx.now + entry.wait,
             };
             entry.wait = entry
                 .wait
                 .saturating_mul(2)
-                .min(contract.retry_max_backoff_nanos);
+                .min(Duration::from_nanos(contract.retry_max_backoff_nanos));
             return Ok(());
         }
         // The attachment ended, and a refused batch is never retried on another one.
@@ -241,96 +235,97 @@ impl Engine {
             message
         };
         let resolved = producer.resolve(submission, SubmissionOutcome { result, message });
-        self.report_outcomes(resolved);
+        self.report_outcomes(cx, resolved);
         Ok(())
     }
 
-    pub(super) fn on_admission_changed(
+    pub(crate) fn on_admission_changed(
         &mut self,
         attachment: AttachmentId,
         admission: ProducerAdmission,
     ) {
-        let Some(id) = self.endpoints.find(attachment) else {
+        let Some(id) = self.find(attachment) else {
             return;
         };
-        if let Some(Side::Producer(producer)) = self
-            .endpoints
-            .by_id
-            .get_mut(&id)
-            .map(|endpoint| &mut endpoint.side)
+        if let Some(Side::Producer(producer)) =
+            self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
         {
             producer.admission = admission;
         }
     }
 
-    pub(super) fn on_producer_ended(
+    pub(crate) fn on_producer_ended(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         attachment: AttachmentId,
         reason: ProducerEndReason,
         message: &str,
     ) {
-        let Some(id) = self.endpoints.find(attachment) else {
+        let Some(id) = self.find(attachment) else {
             return;
         };
-        let closing =
-            self.endpoints.by_id.get(&id).is_some_and(|endpoint| {
-                matches!(endpoint.attach_state, AttachState::Closing { .. })
-            });
+        let closing = self
+            .by_id
+            .get(&id)
+            .is_some_and(|endpoint| matches!(endpoint.attach_state, AttachState::Closing { .. }));
         // Batches already in flight still get replies.
-        self.resolve_unsent(id, message);
+        self.resolve_unsent(cx, id, message);
         if closing {
-            self.on_released(id);
+            self.on_released(cx, id);
             return;
         }
         match reason {
             ProducerEndReason::EndpointRemoved => {
-                self.require_reopen(id, ReopenReason::EndpointRemoved, None)
+                self.require_reopen(cx, id, ReopenReason::EndpointRemoved, None)
             }
             ProducerEndReason::DomainStopped => {
-                self.require_reopen(id, ReopenReason::DomainStopped, None)
+                self.require_reopen(cx, id, ReopenReason::DomainStopped, None)
             }
             ProducerEndReason::ProtocolViolated => {
-                self.require_reopen(id, ReopenReason::ProtocolViolated, None)
+                self.require_reopen(cx, id, ReopenReason::ProtocolViolated, None)
             }
             ProducerEndReason::EndpointChanged => {
-                self.require_reopen(id, ReopenReason::ContractChanged, None)
+                self.require_reopen(cx, id, ReopenReason::ContractChanged, None)
             }
             // Reopening checks whether the contract is unchanged.
             ProducerEndReason::Relocated
             | ProducerEndReason::ShuttingDown
-            | ProducerEndReason::OwnerLost => self.on_detached(now, id, message, false),
+            | ProducerEndReason::OwnerLost => self.on_detached(cx, id, message, false),
         }
     }
 
     pub(super) fn resolve_in_flight(
         &mut self,
+        cx: &mut Context,
         id: EndpointId,
         submission: u64,
         outcome: SubmissionOutcome,
     ) {
-        let Some(Side::Producer(producer)) = self
-            .endpoints
-            .by_id
-            .get_mut(&id)
-            .map(|endpoint| &mut endpoint.side)
+        let Some(Side::Producer(producer)) =
+            self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
         else {
             return;
         };
         let resolved = producer.resolve(submission, outcome);
-        self.report_outcomes(resolved);
+        self.report_outcomes(cx, resolved);
     }
 
     /// Resolves unsent batches as not admitted when their attachment ends.
-    pub(super) fn resolve_unsent(&mut self, id: EndpointId, message: &str) {
+    pub(super) fn resolve_unsent(&mut self, cx: &mut Context, id: EndpointId, message: &str) {
         if let Some(producer) = self.producer(id) {
             let resolved = producer.refuse_unsent(message);
-            self.report_outcomes(resolved);
+            self.report_outcomes(cx, resolved);
         }
     }
 
     /// Resolves all outstanding submissions when a producer ends.
-    pub(super) fn resolve_all(&mut self, id: EndpointId, cause: Uncertainty, message: &str) {
+    pub(super) fn resolve_all(
+        &mut self,
+        cx: &mut Context,
+        id: EndpointId,
+        cause: Uncertainty,
+        message: &str,
+    ) {
         if let Some(producer) = self.producer(id) {
             let resolved = producer.resolve_where(|entry| match entry.state {
                 SendState::Queued { .. } => {
@@ -339,30 +334,34 @@ impl Engine {
                 SendState::InFlight(_) => Some(unknown_outcome(cause, message)),
                 SendState::Resolved(_) => None,
             });
-            self.report_outcomes(resolved);
+            self.report_outcomes(cx, resolved);
         }
     }
 
     fn producer(&mut self, id: EndpointId) -> Option<&mut Producer> {
-        match &mut self.endpoints.by_id.get_mut(&id)?.side {
+        match &mut self.by_id.get_mut(&id)?.side {
             Side::Producer(producer) => Some(producer),
             Side::Consumer(_) => None,
         }
     }
 
-    pub(super) fn report_outcomes(&mut self, resolved: Vec<(CallId, SubmissionOutcome)>) {
+    pub(super) fn report_outcomes(
+        &mut self,
+        cx: &mut Context,
+        resolved: Vec<(CallId, SubmissionOutcome)>,
+    ) {
         for (call, outcome) in resolved {
-            self.finish(call, Ok(CallResult::Submission(outcome)));
+            cx.finish(call, Ok(CallResult::Submission(outcome)));
         }
     }
 
     /// Assigns credit to waiting batches, in order (P-4).
-    pub(super) fn admit(&mut self, id: EndpointId) {
+    pub(super) fn admit(&mut self, cx: &mut Context, id: EndpointId) {
         let ended = self
             .producer(id)
             .map(|producer| std::mem::take(&mut producer.uncounted_results));
         for result in ended.into_iter().flatten() {
-            self.log.counts.count_batch(result);
+            cx.log.counts.count_batch(result);
         }
         let mut admitted = Vec::new();
         if let Some(Endpoint {
@@ -370,7 +369,7 @@ impl Engine {
             side: Side::Producer(producer),
             contract,
             ..
-        }) = self.endpoints.by_id.get_mut(&id)
+        }) = self.by_id.get_mut(&id)
         {
             while let Some(submit) = producer.submits.front() {
                 let bytes = u64::try_from(submit.batch.len()).unwrap_or(u64::MAX);
@@ -389,8 +388,10 @@ impl Engine {
                 let entry = Submission {
                     batch: submit.batch,
                     bytes,
-                    state: SendState::Queued { due: 0 },
-                    wait: contract.retry_backoff_nanos,
+                    state: SendState::Queued {
+                        due: Instant::ORIGIN,
+                    },
+                    wait: Duration::from_nanos(contract.retry_backoff_nanos),
                     released: false,
                 };
                 producer.submissions.insert(submission, entry);
@@ -398,16 +399,16 @@ impl Engine {
             }
         }
         for (call, submission) in admitted {
-            self.finish(call, Ok(CallResult::Submitted(submission)));
+            cx.finish(call, Ok(CallResult::Submitted(submission)));
         }
     }
 
-    pub(super) fn send_batches(&mut self, now: Now, id: EndpointId) {
+    pub(super) fn send_batches(&mut self, cx: &mut Context, id: EndpointId) {
         let Some(Endpoint {
             attach_state: AttachState::Attached(attachment),
             side: Side::Producer(producer),
             ..
-        }) = self.endpoints.by_id.get(&id)
+        }) = self.by_id.get(&id)
         else {
             return;
         };
@@ -418,9 +419,7 @@ impl Engine {
         let ready: Vec<(u64, Bytes)> = producer
             .submissions
             .iter()
-            .filter(
-                |(_, entry)| matches!(entry.state, SendState::Queued { due } if due <= now.mono),
-            )
+            .filter(|(_, entry)| matches!(entry.state, SendState::Queued { due } if due <= cx.now))
             .map(|(submission, entry)| (*submission, entry.batch.clone()))
             .collect();
         for (submission, batch) in ready {
@@ -428,17 +427,13 @@ impl Engine {
                 producer: attachment.id,
                 batch,
             });
-            let sent = self.send(
-                now,
+            let sent = cx.send(
                 attachment.conn,
                 PendingRequest::Submit(id, submission),
                 request,
             );
-            let Some(Side::Producer(producer)) = self
-                .endpoints
-                .by_id
-                .get_mut(&id)
-                .map(|endpoint| &mut endpoint.side)
+            let Some(Side::Producer(producer)) =
+                self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
             else {
                 return;
             };
@@ -453,7 +448,7 @@ impl Engine {
                     let outcome =
                         not_admitted(SubmissionRefusal::BatchTooLarge, &refusal.to_string());
                     for (call, outcome) in producer.resolve(submission, outcome) {
-                        self.finish(call, Ok(CallResult::Submission(outcome)));
+                        cx.finish(call, Ok(CallResult::Submission(outcome)));
                     }
                 }
             }

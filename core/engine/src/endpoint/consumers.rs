@@ -9,19 +9,22 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::endpoint::{
+use super::state::{
     reopen_error, AttachState, AttachmentId, Consumer, Endpoint, PendingSettlement, Side,
 };
-use super::{describe_rejection, is_busy, is_too_large, Engine};
+use super::Endpoints;
 use crate::api::{
-    CallId, CallResult, ConnId, Decision, Delivery, EndpointId, Error, ErrorKind, Now, Settlement,
+    CallId, CallResult, ConnId, Decision, Delivery, EndpointId, Error, ErrorKind, Settlement,
 };
+use crate::context::Context;
+use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
 use crate::servers::{Backoff, RETRY_BACKOFF};
+use crate::time::Instant;
 
-impl Engine {
-    pub(super) fn next_delivery(&mut self, now: Now, call: CallId, id: EndpointId) {
-        let error = match self.endpoints.by_id.get_mut(&id) {
+impl Endpoints {
+    pub(crate) fn next_delivery(&mut self, cx: &mut Context, call: CallId, id: EndpointId) {
+        let error = match self.by_id.get_mut(&id) {
             None => Error::new(ErrorKind::Closed, "the consumer was closed"),
             Some(endpoint) => match (&mut endpoint.side, endpoint.attach_state) {
                 (_, AttachState::Closed | AttachState::Closing { .. }) => {
@@ -38,18 +41,17 @@ impl Engine {
                         }
                         (None, _) => {
                             consumer.waiting.push_back(call);
-                            self.expedite_reconnect(now);
                             return;
                         }
                     }
                 }
             },
         };
-        self.finish(call, Err(error));
+        cx.finish(call, Err(error));
     }
 
     fn consumer(&mut self, id: EndpointId) -> Option<&mut Consumer> {
-        match &mut self.endpoints.by_id.get_mut(&id)?.side {
+        match &mut self.by_id.get_mut(&id)?.side {
             Side::Consumer(consumer) => Some(consumer),
             Side::Producer(_) => None,
         }
@@ -57,16 +59,15 @@ impl Engine {
 
     /// Sets whether one delivery is fetched before a call asks for it. Its ACK timeout runs
     /// while it waits.
-    pub fn set_prefetch(&mut self, now: Now, id: EndpointId, prefetch: bool) {
+    pub(crate) fn set_prefetch(&mut self, id: EndpointId, prefetch: bool) {
         if let Some(consumer) = self.consumer(id) {
             consumer.prefetch = prefetch;
         }
-        self.drive(now);
     }
 
-    pub(super) fn settle_delivery(
+    pub(crate) fn settle(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         call: CallId,
         delivery: &Delivery,
         decision: Decision,
@@ -80,22 +81,22 @@ impl Engine {
             attachment,
             reference: delivery.reference,
             decision,
-            deadline: now.mono.saturating_add(self.config.retry_timeout),
-            due: 0,
+            deadline: cx.deadline(),
+            due: Instant::ORIGIN,
             backoff: Backoff::default(),
             in_flight: false,
         };
-        self.endpoints.settles.insert(call, settling);
+        self.settles.insert(call, settling);
     }
 
     pub(super) fn on_read_reply(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         conn: ConnId,
         id: EndpointId,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
+        let Some(endpoint) = self.by_id.get_mut(&id) else {
             return Ok(());
         };
         let attachment = endpoint
@@ -126,31 +127,31 @@ impl Engine {
                         execution_now: batch.execution_now_unix_nanos,
                     };
                     match consumer.waiting.pop_front() {
-                        Some(call) => self.finish(call, Ok(CallResult::Delivery(delivery))),
+                        Some(call) => cx.finish(call, Ok(CallResult::Delivery(delivery))),
                         None => consumer.ready = Some(delivery),
                     }
                 }
                 // Closing the consumer revokes the delivery.
                 ReadEmitterDisposition::EmitterBatchReceived(_) => {}
                 ReadEmitterDisposition::EmitterConsumerEnded if attached => {
-                    self.on_detached(now, id, "the server ended the consumer's attachment", false);
+                    self.on_detached(cx, id, "the server ended the consumer's attachment", false);
                 }
                 ReadEmitterDisposition::EmitterConsumerEnded => {}
             },
             ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => {
-                let wait = consumer.backoff.next(RETRY_BACKOFF, &mut self.jitter);
-                consumer.due = now.mono.saturating_add(wait);
+                let wait = consumer.backoff.next(RETRY_BACKOFF, cx.jitter);
+                consumer.due = cx.now + wait;
             }
             ReplyBody::RequestRejected(rejected) => {
                 let error = Error::new(ErrorKind::Rejected, describe_rejection(&rejected));
                 if consumer.waiting.is_empty() {
                     // A prefetch has no caller to notify. Retry later; a waiting call then gets the
                     // error.
-                    let wait = consumer.backoff.next(RETRY_BACKOFF, &mut self.jitter);
-                    consumer.due = now.mono.saturating_add(wait);
+                    let wait = consumer.backoff.next(RETRY_BACKOFF, cx.jitter);
+                    consumer.due = cx.now + wait;
                 }
                 for call in std::mem::take(&mut consumer.waiting) {
-                    self.finish(call, Err(error.clone()));
+                    cx.finish(call, Err(error.clone()));
                 }
             }
             ReplyBody::RequestCancelled(_) => {}
@@ -161,7 +162,7 @@ impl Engine {
 
     pub(super) fn on_settle_reply(
         &mut self,
-        now: Now,
+        cx: &mut Context,
         call: CallId,
         body: ReplyBody,
     ) -> Result<(), Violation> {
@@ -170,10 +171,8 @@ impl Engine {
                 Ok(CallResult::Settled(Settlement::from(outcome.disposition)))
             }
             ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => {
-                if let Some(settling) = self.endpoints.settles.get_mut(&call) {
-                    settling.due = now
-                        .mono
-                        .saturating_add(settling.backoff.next(RETRY_BACKOFF, &mut self.jitter));
+                if let Some(settling) = self.settles.get_mut(&call) {
+                    settling.due = cx.retry_at(&mut settling.backoff, RETRY_BACKOFF);
                     settling.in_flight = false;
                 }
                 return Ok(());
@@ -200,19 +199,19 @@ impl Engine {
                 ))
             }
         };
-        if self.endpoints.settles.remove(&call).is_some() {
-            self.finish(call, result);
+        if self.settles.remove(&call).is_some() {
+            cx.finish(call, result);
         }
         Ok(())
     }
 
     /// Delivers a buffered batch, or sends a read if one is needed (EC-2).
-    pub(super) fn read(&mut self, now: Now, id: EndpointId) {
+    pub(super) fn read(&mut self, cx: &mut Context, id: EndpointId) {
         let Some(Endpoint {
             attach_state: AttachState::Attached(attachment),
             side: Side::Consumer(consumer),
             ..
-        }) = self.endpoints.by_id.get_mut(&id)
+        }) = self.by_id.get_mut(&id)
         else {
             return;
         };
@@ -220,26 +219,23 @@ impl Engine {
         if !consumer.waiting.is_empty() {
             if let Some(delivery) = consumer.ready.take() {
                 if let Some(call) = consumer.waiting.pop_front() {
-                    self.finish(call, Ok(CallResult::Delivery(delivery)));
+                    cx.finish(call, Ok(CallResult::Delivery(delivery)));
                 }
-                return self.read(now, id);
+                return self.read(cx, id);
             }
         }
-        if !consumer.needs_delivery() || consumer.reading || consumer.due > now.mono {
+        if !consumer.needs_delivery() || consumer.reading || consumer.due > cx.now {
             return;
         }
         let request = ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
             consumer: attachment.id,
         });
-        if self
-            .send(now, attachment.conn, PendingRequest::Read(id), request)
+        if cx
+            .send(attachment.conn, PendingRequest::Read(id), request)
             .is_ok()
         {
-            if let Some(Side::Consumer(consumer)) = self
-                .endpoints
-                .by_id
-                .get_mut(&id)
-                .map(|endpoint| &mut endpoint.side)
+            if let Some(Side::Consumer(consumer)) =
+                self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
             {
                 consumer.reading = true;
             }
@@ -247,29 +243,27 @@ impl Engine {
     }
 
     /// Sends due settlements, each only on the attachment that delivered its batch (EC-6).
-    pub(super) fn send_settlements(&mut self, now: Now) {
+    pub(super) fn send_settlements(&mut self, cx: &mut Context) {
         let ready: Vec<CallId> = self
-            .endpoints
             .settles
             .iter()
-            .filter(|(_, settling)| !settling.in_flight && settling.due <= now.mono)
+            .filter(|(_, settling)| !settling.in_flight && settling.due <= cx.now)
             .map(|(call, _)| *call)
             .collect();
         for call in ready {
-            let Some(settling) = self.endpoints.settles.get(&call) else {
+            let Some(settling) = self.settles.get(&call) else {
                 continue;
             };
             let attachment = settling.attachment;
             let attached = self
-                .endpoints
                 .by_id
                 .get(&settling.endpoint)
                 .is_some_and(|endpoint| endpoint.attach_state == AttachState::Attached(attachment));
             if !attached {
-                self.endpoints.settles.remove(&call);
+                self.settles.remove(&call);
                 let message = "the attachment that delivered it has ended, so nothing was sent: \
                                the batch is redelivered unless it was settled before";
-                self.finish(call, Err(Error::new(ErrorKind::Rejected, message)));
+                cx.finish(call, Err(Error::new(ErrorKind::Rejected, message)));
                 continue;
             }
             let (decision, reason) = match &settling.decision {
@@ -283,16 +277,16 @@ impl Engine {
                 decision,
                 reason,
             });
-            match self.send(now, attachment.conn, PendingRequest::Settle(call), request) {
+            match cx.send(attachment.conn, PendingRequest::Settle(call), request) {
                 Ok(()) => {
-                    if let Some(settling) = self.endpoints.settles.get_mut(&call) {
+                    if let Some(settling) = self.settles.get_mut(&call) {
                         settling.in_flight = true;
                     }
                 }
                 Err(SendError::Full) => return,
                 Err(SendError::Refused(refusal)) => {
-                    self.endpoints.settles.remove(&call);
-                    self.finish(
+                    self.settles.remove(&call);
+                    cx.finish(
                         call,
                         Err(Error::new(ErrorKind::InvalidArgument, refusal.to_string())),
                     );
@@ -302,29 +296,34 @@ impl Engine {
     }
 
     /// Stops waiting for a settlement. Returns whether `call` was one.
-    pub(super) fn stop_settlement(&mut self, call: CallId, kind: ErrorKind, reason: &str) -> bool {
-        if let Some(settling) = self.endpoints.settles.remove(&call) {
+    pub(super) fn stop_settlement(
+        &mut self,
+        cx: &mut Context,
+        call: CallId,
+        kind: ErrorKind,
+        reason: &str,
+    ) -> bool {
+        if let Some(settling) = self.settles.remove(&call) {
             let effect = if settling.in_flight {
                 "the delivery may have been settled; settle it again to find out"
             } else {
                 "this settlement was not sent"
             };
-            self.finish(call, Err(Error::new(kind, format!("{reason}: {effect}"))));
+            cx.finish(call, Err(Error::new(kind, format!("{reason}: {effect}"))));
             return true;
         }
         false
     }
 
-    pub(super) fn expire_settlements(&mut self, now: Now) {
+    pub(super) fn expire_settlements(&mut self, cx: &mut Context) {
         let expired: Vec<CallId> = self
-            .endpoints
             .settles
             .iter()
-            .filter(|(_, settling)| settling.deadline <= now.mono)
+            .filter(|(_, settling)| settling.deadline <= cx.now)
             .map(|(call, _)| *call)
             .collect();
         for call in expired {
-            if let Some(settling) = self.endpoints.settles.remove(&call) {
+            if let Some(settling) = self.settles.remove(&call) {
                 let error = if settling.in_flight {
                     Error::new(
                         ErrorKind::Uncertain,
@@ -336,21 +335,21 @@ impl Engine {
                         "the settlement could not be sent in time",
                     )
                 };
-                self.finish(call, Err(error));
+                cx.finish(call, Err(error));
             }
         }
     }
 
     /// Fails all pending settlements when the session closes.
-    pub(super) fn fail_settlements(&mut self, error: &Error) {
-        for (call, settling) in std::mem::take(&mut self.endpoints.settles) {
+    pub(super) fn fail_settlements(&mut self, cx: &mut Context, error: &Error) {
+        for (call, settling) in std::mem::take(&mut self.settles) {
             let (kind, effect) = if settling.in_flight {
                 (ErrorKind::Uncertain, "the delivery may be settled")
             } else {
                 (ErrorKind::Rejected, "nothing was sent")
             };
             let message = format!("{effect}: {}", error.message);
-            self.finish(call, Err(Error::new(kind, message)));
+            cx.finish(call, Err(Error::new(kind, message)));
         }
     }
 }

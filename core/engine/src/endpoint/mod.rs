@@ -1,0 +1,91 @@
+//! A session's producers and consumers.
+
+use std::collections::BTreeMap;
+
+use crate::api::{CallId, ConnId, EndpointId, Role};
+use crate::servers::Backoff;
+use crate::time::{Instant, Wakeup};
+
+mod consumers;
+mod lifecycle;
+mod producers;
+mod state;
+
+pub(crate) use state::AttachmentId;
+use state::{AttachState, Endpoint, PendingOpen, PendingSettlement, Side};
+
+/// A session's endpoints and their pending calls.
+#[derive(Debug, Default)]
+pub(crate) struct Endpoints {
+    next: u64,
+    by_id: BTreeMap<EndpointId, Endpoint>,
+    opens: BTreeMap<CallId, PendingOpen>,
+    settles: BTreeMap<CallId, PendingSettlement>,
+    /// Orphaned attachments to close, each with its earliest send time.
+    releases: Vec<(AttachmentId, Role, Instant)>,
+    /// Backoff for releases that the server rejected as busy.
+    release_backoff: Backoff,
+}
+
+impl Endpoints {
+    /// Returns whether any endpoint is attached to this exchange.
+    pub(crate) fn any_attached_on(&self, conn: ConnId) -> bool {
+        self.by_id.values().any(|endpoint| {
+            endpoint
+                .attachment_id()
+                .is_some_and(|attachment| attachment.conn == conn)
+        })
+    }
+
+    /// Returns whether a call is waiting for an endpoint to be opened or restored.
+    pub(crate) fn has_waiting_call(&self) -> bool {
+        !self.opens.is_empty() || self.by_id.values().any(Endpoint::has_waiter)
+    }
+
+    pub(crate) fn any_interrupted(&self) -> bool {
+        self.by_id
+            .values()
+            .any(|endpoint| matches!(endpoint.attach_state, AttachState::Interrupted { .. }))
+    }
+
+    fn find(&self, attachment: AttachmentId) -> Option<EndpointId> {
+        self.by_id
+            .iter()
+            .find(|(_, endpoint)| endpoint.attachment_id() == Some(attachment))
+            .map(|(id, _)| *id)
+    }
+
+    /// Reports every timer. Restorations count only if the session is `online`.
+    pub(crate) fn timers(&self, online: bool, wakeup: &mut Wakeup) {
+        for open in self.opens.values() {
+            wakeup.at(open.deadline);
+            if open.in_flight.is_none() {
+                wakeup.at(open.due);
+            }
+        }
+        for settlement in self.settles.values() {
+            wakeup.at(settlement.deadline);
+            if !settlement.in_flight {
+                wakeup.at(settlement.due);
+            }
+        }
+        for (_, _, due) in &self.releases {
+            wakeup.at(*due);
+        }
+        for endpoint in self.by_id.values() {
+            match endpoint.attach_state {
+                AttachState::Interrupted { due } if online => wakeup.at(due),
+                AttachState::Closing {
+                    sent: false, due, ..
+                } => wakeup.at(due),
+                _ => {}
+            }
+            let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
+            match &endpoint.side {
+                Side::Producer(producer) => producer.timers(attached, wakeup),
+                Side::Consumer(consumer) if attached => consumer.timers(wakeup),
+                Side::Consumer(_) => {}
+            }
+        }
+    }
+}
