@@ -1,17 +1,19 @@
 """Print the time every half second of a domain's logical clock."""
 
+from datetime import timedelta
+
 import nervix_ffi
 
-INTERVAL_NS = 500_000_000
+INTERVAL = timedelta(seconds=0.5)
 
 with (
     nervix_ffi.connect() as session,
     session.attach_clock("simulation") as clock,
 ):
-    due = clock.read().logical_time_at()
+    due = clock.now()
     while True:
-        due += INTERVAL_NS
+        due += INTERVAL
         if clock.sleep_until(due):
-            print(nervix_ffi.to_datetime(due).time(), flush=True)
+            print(due.to_datetime().time(), flush=True)
         else:  # The domain restarted, or the connection was lost.
-            due = clock.read().logical_time_at()
+            due = clock.now()

@@ -19,7 +19,8 @@ from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.column import Column
 from nervix_ffi._data.fields import Field, Level
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._data.values import REDACTED, Redacted, from_datetime, to_datetime
+from nervix_ffi._data.times import Duration, Timestamp
+from nervix_ffi._data.values import REDACTED, Redacted
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
 from nervix_ffi._native.deadline import CancelToken
@@ -166,6 +167,7 @@ __all__ = [
     "Diagnostic",
     "Disposition",
     "Domain",
+    "Duration",
     "EndReason",
     "EndpointState",
     "Error",
@@ -233,6 +235,7 @@ __all__ = [
     "Suggestion",
     "Suggestions",
     "Table",
+    "Timestamp",
     "Transaction",
     "TransactionError",
     "TransactionState",
@@ -247,10 +250,8 @@ __all__ = [
     "Writer",
     "WriterStats",
     "connect",
-    "from_datetime",
     "get_include",
     "library",
-    "to_datetime",
 ]
 
 __version__: str

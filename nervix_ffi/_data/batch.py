@@ -15,7 +15,7 @@ from nervix_ffi._data.html import show_rows
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.models import RowLike
 from nervix_ffi._data.pandas import unwrap_frame
-from nervix_ffi._data.rows import NANOSECONDS, collect_rows, convert_rows
+from nervix_ffi._data.rows import collect_rows, convert_rows
 from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, require
@@ -140,8 +140,7 @@ def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
     if arrow.is_arrow(source):
         pointer = convert_arrow(schema, source, options)
     else:
-        units = NANOSECONDS if source is data else {}
-        pointer = convert_rows(schema, collect_rows(source), {**options, **units})
+        pointer = convert_rows(schema, collect_rows(source), options)
     batch = Batch(schema, pointer)
     if not batch and not isinstance(data, Sized):
         raise InvalidArgumentError(

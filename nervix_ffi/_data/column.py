@@ -5,12 +5,13 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nervix_ffi._data.cells import split_cells, zip_cells
 from nervix_ffi._data.fields import Field
-from nervix_ffi._data.values import REDACTED, to_datetime
+from nervix_ffi._data.times import Duration, Timestamp
+from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.library import ffi
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi._text import printable_name
@@ -73,14 +74,16 @@ class Column:
 
         Args:
             datetimes: Return DATETIME and DURATION as ``datetime`` and ``timedelta``, rounded down
-                to microseconds, instead of integer nanoseconds.
+                to microseconds, instead of Timestamp and Duration.
 
         Returns:
             One item per row, with None for a null and REDACTED for a redacted value.
         """
         cells, kind = self._innermost(), self.field.levels[-1].type
-        if datetimes and kind in _TIME_CONVERTERS:
-            cells = list(map(_TIME_CONVERTERS[kind], cells))
+        if kind in TIME_TYPES:
+            cells = list(map(partial(int.__new__, TIME_TYPES[kind]), cells))
+            if datetimes:
+                cells = list(map(_TIME_CONVERTERS[kind], cells))
         for level, (_, length) in reversed(list(enumerate(self.field.levels[:-1]))):
             cells = _split_at(
                 cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist()
@@ -102,9 +105,10 @@ class Column:
         return split_cells(self.values.tobytes(), offsets.tobytes(), kind == Type.STRING)
 
 
-_TIME_CONVERTERS: dict[Type | int, Callable[[int], Any]] = {
-    Type.DATETIME: to_datetime,
-    Type.DURATION: lambda nanoseconds: timedelta(microseconds=nanoseconds // 1000),
+TIME_TYPES: dict[Type | int, type[int]] = {Type.DATETIME: Timestamp, Type.DURATION: Duration}
+_TIME_CONVERTERS: dict[Type | int, Callable[[Any], Any]] = {
+    Type.DATETIME: Timestamp.to_datetime,
+    Type.DURATION: Duration.to_timedelta,
 }
 
 

@@ -8,7 +8,14 @@ from datetime import datetime, timedelta
 from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
-from nervix_ffi._data.models import Hint, computed_hints, model_hints, omissible_keys
+from nervix_ffi._data.models import (
+    Hint,
+    computed_hints,
+    excluded_names,
+    model_hints,
+    omissible_keys,
+)
+from nervix_ffi._data.times import Duration, Timestamp
 from nervix_ffi._native.lexer import fold_name, tokenize
 from nervix_ffi._native.library import ffi
 from nervix_ffi._native.marshal import NULL
@@ -186,14 +193,18 @@ _TYPE_NAMES = {
     bytes: "BYTES",
     datetime: "DATETIME",
     timedelta: "DURATION",
+    Timestamp: "DATETIME",
+    Duration: "DURATION",
 }
 
 
 def model_fields(model: type) -> tuple[Field, ...]:
     """Return the fields of a model class."""
     fields = []
-    hints, omissible = (model_hints(model) | computed_hints(model)), omissible_keys(model)
-    for name, hint in hints.items():
+    omissible = omissible_keys(model)
+    for name, hint in (model_hints(model) | computed_hints(model)).items():
+        if name in excluded_names(model):
+            continue
         try:
             (field,) = FieldParser(f"value {_type_name(hint)}").parse()
         except ValueError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 import types
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -24,9 +25,12 @@ from typing import (
 )
 
 from nervix_ffi._data.values import Redacted
-from nervix_ffi.errors import TypeMismatchError
+from nervix_ffi.errors import DataError, TypeMismatchError
 
 Model = TypeVar("Model")
+
+#: If user code raises one of these, it must not reach a loop, which would end without an error.
+END_OF_ITERATION = (StopIteration, StopAsyncIteration)
 
 
 class _Dataclass(Protocol):
@@ -79,6 +83,18 @@ def is_pydantic(model: type) -> bool:
 
 
 @lru_cache(maxsize=256)
+def excluded_names(model: Any) -> frozenset[str]:
+    """Return the attributes of a pydantic model or dataclass that are marked ``exclude=True``."""
+    return frozenset(name for name, info in pydantic_fields(model).items() if info.exclude is True)
+
+
+def pydantic_fields(model: Any) -> dict[str, Any]:
+    """Return the FieldInfo of each attribute, or nothing for a model of another kind."""
+    fields: dict[str, Any] = vars(model).get("__pydantic_fields__", {})
+    return fields
+
+
+@lru_cache(maxsize=256)
 def _attribute_names(model: Any) -> tuple[str, ...] | None:
     if dataclasses.is_dataclass(model):
         return tuple(field.name for field in dataclasses.fields(model))
@@ -87,27 +103,42 @@ def _attribute_names(model: Any) -> tuple[str, ...] | None:
     return getattr(model, "_fields", None) if issubclass(model, tuple) else None
 
 
+@lru_cache(maxsize=256)
+def _sent_names(model: Any) -> tuple[str, ...] | None:
+    names = _attribute_names(model)
+    if names is None:
+        return None
+    return tuple(name for name in names if name not in excluded_names(model))
+
+
 def as_dict(row: Any) -> dict[Any, Any] | None:
     """Return a row as a plain dict that shares its values, or None if it is not a row."""
     model: Any = type(row)
     if model is dict:
         return row  # type: ignore[no-any-return]
-    names = _attribute_names(model)
-    if names is None:
-        return dict(row) if isinstance(row, Mapping) else None
-    values = {name: getattr(row, name) for name in names}
+    names = _sent_names(model)
+    try:
+        if names is None:
+            return dict(row) if isinstance(row, Mapping) else None
+        values = {name: getattr(row, name) for name in names}
+    except END_OF_ITERATION as error:
+        raise DataError(f"{model.__name__} raised {type(error).__name__}") from error
     if extra := getattr(row, "__pydantic_extra__", None):
         values.update(extra)
     return values
 
 
+def is_secret(value: object) -> bool:
+    """Return whether a value is a secret, such as pydantic's SecretStr."""
+    return hasattr(type(value), "get_secret_value")
+
+
 def unwrap(value: Any) -> Any:
-    """Return the plain value of an Enum member, a UUID or a pydantic secret."""
+    """Return the plain value of an Enum member or a UUID."""
     if isinstance(value, Enum):
         return value.value
-    if type(value).__name__ not in _WRAPPERS:
-        return value
-    return value.get_secret_value() if hasattr(value, "get_secret_value") else str(value)
+    uuid = getattr(sys.modules.get("uuid"), "UUID", None)
+    return uuid.__str__(value) if uuid and isinstance(value, uuid) else value
 
 
 def model_hints(model: Any) -> dict[str, Hint]:
@@ -124,12 +155,21 @@ def model_hints(model: Any) -> dict[str, Hint]:
             for name, info in model.model_fields.items()
         }
     try:
-        annotations = get_type_hints(model, include_extras=True)
+        annotations = _resolve_annotations(model)
     except NameError as error:
         raise TypeMismatchError(
             f"cannot resolve the annotations of {model.__name__}: {error}"
         ) from None
     return {name: _parse_hint(annotations.get(name, Any)) for name in names or annotations}
+
+
+def _resolve_annotations(model: Any) -> dict[str, Any]:
+    try:
+        return get_type_hints(model, include_extras=True)
+    except TypeError:  # Python 3.10 refuses a postponed KW_ONLY or InitVar, which are not fields.
+        annotations = {field.name: field.type for field in dataclasses.fields(model)}
+        namespace = {"__annotations__": annotations, "__module__": model.__module__}
+        return get_type_hints(type(model.__name__, (), namespace), include_extras=True)
 
 
 def computed_hints(model: Any) -> dict[str, Hint]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from datetime import datetime
 from math import inf
 from typing import Any
 
@@ -12,9 +11,8 @@ from nervix_ffi._data.batch import Batch, to_batch
 from nervix_ffi._data.column import FORMATS
 from nervix_ffi._data.fields import Level
 from nervix_ffi._data.models import as_dict, unwrap
-from nervix_ffi._data.rows import NANOSECONDS, pack_rows
+from nervix_ffi._data.rows import pack_rows
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._data.values import from_datetime
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import DataError
 
@@ -64,7 +62,7 @@ class RowEncoder:
     def batch(self, rows: Sequence[Sequence[Any]]) -> Batch:
         """Join values returned by ``encode``."""
         keys = range(len(self._schema.fields))
-        return Batch(self._schema, pack_rows(self._schema, rows, keys, NANOSECONDS))
+        return Batch(self._schema, pack_rows(self._schema, rows, keys, {}))
 
     def _convert(self, cells: dict[Any, Any]) -> tuple[tuple[Any, ...], int]:
         """Let the conversion table decide about a row that is not plainly valid."""
@@ -121,6 +119,8 @@ _ACCEPTED: dict[Type | int, tuple[Any, float, float]] = {
     Type.F32: (float, -_F32_MAX, _F32_MAX),
     Type.F64: (float, -inf, inf),
     Type.STRING: (str, 0, 0),
+    Type.DATETIME: (None, 0, 0),
+    Type.DURATION: (None, 0, 0),
 }
 
 
@@ -134,9 +134,7 @@ def _normalize(value: Any, levels: Sequence[Level]) -> Any:
     if len(levels) > 1 and value_type in (list, tuple) and length in (0, len(value)):
         return [_normalize(item, levels[1:]) for item in value]
     kind, low, high = _accepted(levels)
-    if value_type is datetime and field_type == Type.DATETIME:
-        value = from_datetime(value)
-    elif value_type is int and kind is float and abs(value) <= 2**24:
+    if value_type is int and kind is float and abs(value) <= 2**24:
         value = float(value)
     elif value_type is not kind:
         value = unwrap(value)

@@ -10,20 +10,21 @@ import json
 import math
 import struct
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import accumulate, chain
 from types import NoneType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data.cells import PackedCells, pack_cells
-from nervix_ffi._data.column import FORMATS
+from nervix_ffi._data.column import FORMATS, TIME_TYPES
 from nervix_ffi._data.convert import CoreOptions, convert_text, relocate
 from nervix_ffi._data.fields import Field, Level
-from nervix_ffi._data.models import as_dict, unwrap
+from nervix_ffi._data.models import as_dict, is_secret, unwrap
 from nervix_ffi._data.schema import Schema
+from nervix_ffi._data.times import Duration, Timestamp, measure_time
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check
@@ -36,13 +37,24 @@ if TYPE_CHECKING:
 
 Row: TypeAlias = dict[Any, Any]
 
-#: ``rows()`` returns times as integers of nanoseconds, so dicts may hold them in that form.
-NANOSECONDS = {"epoch_unit": "ns", "duration_unit": "ns"}
-
-_EPOCH = datetime(1970, 1, 1)
-_EPOCH_UTC = _EPOCH.replace(tzinfo=timezone.utc)
+_EPOCH_UTC = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _MICROSECOND = timedelta(microseconds=1)
-_IMMUTABLE = frozenset({NoneType, bool, int, float, str, bytes, datetime, timedelta, date, Decimal})
+_IMMUTABLE = frozenset(
+    {
+        NoneType,
+        bool,
+        int,
+        float,
+        str,
+        bytes,
+        datetime,
+        timedelta,
+        date,
+        Decimal,
+        Timestamp,
+        Duration,
+    }
+)
 _PYTHON_TYPES: dict[Type | int, type] = {
     Type.BOOL: bool,
     Type.F32: float,
@@ -54,6 +66,15 @@ _PYTHON_TYPES: dict[Type | int, type] = {
 _UNIT_OPTIONS: dict[Type | int, str] = {Type.DATETIME: "epoch_unit", Type.DURATION: "duration_unit"}
 _CODES = {**FORMATS, Type.STRING: "s", Type.BYTES: "y"}
 _MAX_DEPTH = 64
+_BASE_VALUES: tuple[tuple[type, Callable[[Any], object]], ...] = (
+    (str, str.__str__),
+    (int, int.__int__),
+    (float, float.__float__),
+    (bytes, lambda value: bytes.__getitem__(value, slice(None))),
+    (bytearray, lambda value: bytes(bytearray.copy(value))),
+    (memoryview, bytes),
+    (Decimal, Decimal),
+)
 
 
 def collect_rows(data: object) -> list[Row]:
@@ -82,15 +103,23 @@ def snapshot(value: Any) -> Any:
     if kind in _IMMUTABLE:
         return value
     if isinstance(value, (list, tuple)):
-        return list(value if _IMMUTABLE.issuperset(map(type, value)) else map(snapshot, value))
+        return [item if type(item) in _IMMUTABLE else snapshot(item) for item in value]
     if (nested := as_dict(value)) is not None:
         return {key: snapshot(item) for key, item in nested.items()}
-    return bytes(value) if isinstance(value, (bytearray, memoryview)) else plain(unwrap(value))
+    return plain(unwrap(value))
 
 
 def plain(value: Any) -> Any:
-    """Unwrap numpy scalars and arrays, and turn the missing values of pandas into None."""
+    """Return a scalar or a numpy array as built-in types, and pandas' missing values as None.
+
+    A subclass gives the value of its base class, whatever it overrides.
+    """
     kind = type(value)
+    if kind in _IMMUTABLE:
+        return value
+    for base, read in _BASE_VALUES:
+        if issubclass(kind, base):
+            return read(value)
     if kind.__name__ in ("NaTType", "NAType"):
         return None
     if kind.__module__ != "numpy" or not hasattr(value, "dtype"):
@@ -106,7 +135,9 @@ def convert_rows(schema: Schema, rows: list[Row], options: CoreOptions) -> CData
     if not options.get("rename"):
         with suppress(TypeError):
             return pack_rows(schema, rows, _find_keys(schema, rows), options)
-    lines = (json.dumps({str(key): _tag(value) for key, value in row.items()}) for row in rows)
+    lines = (
+        json.dumps({str(plain(key)): _tag(value) for key, value in row.items()}) for row in rows
+    )
     try:
         return convert_text(schema, "\n".join(lines).encode(), {**options, "format": "rows"})[0]
     except DataError as error:
@@ -179,7 +210,7 @@ def _pack_nested(
         cells = [padding if cell is None else cell for cell in cells]
     for level, (kind, length) in enumerate(lists):
         if not set(map(type, cells)) <= {list, tuple}:
-            cells = list(map(plain, cells))
+            cells = [plain(cell) for cell in cells]
             if not set(map(type, cells)) <= {list, tuple}:
                 raise TypeError
         if kind == Type.LIST:
@@ -199,6 +230,8 @@ def _to_nanoseconds(scalar: Type | int, cells: list[Any], options: CoreOptions) 
     kinds = set(map(type, cells)) - {NoneType}
     if not kinds or (kinds == {int} and options.get(_UNIT_OPTIONS[scalar]) == "ns"):
         return cells
+    if kinds == {TIME_TYPES[scalar]}:
+        return [None if cell is None else int(cell) for cell in cells]
     zero = _EPOCH_UTC if scalar == Type.DATETIME else timedelta()
     if kinds != {type(zero)}:
         raise TypeError
@@ -211,62 +244,35 @@ def _padding(levels: Sequence[Level]) -> object:
     kind, length = levels[0]
     if kind == Type.FIXED_LIST:
         return [_padding(levels[1:])] * length
-    return _PYTHON_TYPES.get(kind, int)()
+    return TIME_TYPES[kind](0) if kind in TIME_TYPES else _PYTHON_TYPES.get(kind, int)()
 
 
 def _tag(value: Any, depth: int = 0) -> object:
     """Encode a value for the core's ``rows`` format."""
     if type(value) not in _IMMUTABLE:
         value = plain(unwrap(value))
-    if value is None or isinstance(value, str):
+    kind = type(value)
+    if value is None or kind is str or kind is bool:
         return value
-    if isinstance(value, int):  # Python refuses to print very long integers.
-        return value if value.bit_length() <= 2048 else {"out_of_range": None}
-    if isinstance(value, float):
-        return (
-            value
-            if math.isfinite(value)
-            else {"float": struct.unpack("Q", struct.pack("d", value))[0]}
-        )
-    if isinstance(value, (bytes, bytearray, memoryview)):
+    if kind is int or kind is Timestamp or kind is Duration:
+        if value.bit_length() > 2048:  # Python refuses to print very long integers.
+            return {"out_of_range": None}
+        return value if kind is int else {f"{kind.__name__.lower()}_ns": value}
+    if kind is float:
+        bits = struct.unpack("Q", struct.pack("d", value))[0]
+        return value if math.isfinite(value) else {"float": bits}
+    if kind is bytes:
         return {"bytes": value.hex()}
-    if isinstance(value, Decimal):
+    if kind is Decimal:
         return {"decimal": str(value)} if value.is_finite() else _tag(float(value))
-    if isinstance(value, (list, tuple)) and depth < _MAX_DEPTH:
-        return [_tag(item, depth + 1) for item in value]
-    nested = as_dict(value)
-    if nested is not None and depth < _MAX_DEPTH and set(map(type, nested)) <= {str}:
-        return {"object": {key: _tag(item, depth + 1) for key, item in nested.items()}}
-    return {"redacted": None} if value is REDACTED else tag_time(value)
-
-
-def tag_time(value: Any) -> object:
-    """Encode a temporal value as ``{kind: nanoseconds}``."""
-    if isinstance(value, datetime):
-        offset = value.utcoffset()
-        local = datetime.combine(value.date(), value.time())
-        ns = _nanoseconds(local - _EPOCH) + getattr(value, "nanosecond", 0)
-        return (
-            {"local_timestamp": ns} if offset is None else {"timestamp": ns - _nanoseconds(offset)}
-        )
-    if isinstance(value, date):
-        return {"date": _nanoseconds(value - _EPOCH.date())}
-    if isinstance(value, time) and value.tzinfo is None:
-        return {"time": _nanoseconds(datetime.combine(_EPOCH, value) - _EPOCH)}
-    if isinstance(value, timedelta):
-        return {"duration": _nanoseconds(value)}
-    kind = type(value).__name__
-    if kind not in ("datetime64", "timedelta64"):
-        return {"unsupported": None}
-    try:
-        exact = value.astype(f"{kind}[ns]")
-        if exact.astype(value.dtype) != value:  # Older versions of numpy wrap around.
-            raise OverflowError
-    except OverflowError:
-        return {"out_of_range": None}
-    return {"local_timestamp" if kind == "datetime64" else "duration": int(exact.astype("int64"))}
-
-
-def _nanoseconds(span: timedelta) -> int:
-    microseconds = (span.days * 86_400 + span.seconds) * 10**6 + span.microseconds
-    return microseconds * 1000 + int(getattr(span, "nanoseconds", 0))
+    if value is REDACTED:
+        return {"redacted": None}
+    if depth < _MAX_DEPTH:
+        if is_secret(value):
+            return {"secret": _tag(value.get_secret_value(), depth + 1)}
+        if isinstance(value, (list, tuple)):
+            return [_tag(item, depth + 1) for item in value]
+        nested = as_dict(value)
+        if nested is not None and set(map(type, nested)) <= {str}:
+            return {"object": {key: _tag(item, depth + 1) for key, item in nested.items()}}
+    return dict([measure_time(value)])

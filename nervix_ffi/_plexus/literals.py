@@ -6,8 +6,8 @@ import math
 from decimal import Decimal
 from itertools import chain, count
 
-from nervix_ffi._data.rows import plain, tag_time
-from nervix_ffi._data.values import to_datetime
+from nervix_ffi._data.rows import plain
+from nervix_ffi._data.times import Timestamp, measure_time
 
 _I64 = range(-(2**63), 2**63)
 
@@ -37,10 +37,10 @@ def _format_scalar(value: object, expression: bool) -> str:
         return "TRUE" if value else "FALSE"
     if isinstance(value, str):
         return _quote(value)
-    if isinstance(value, (bytes, bytearray, memoryview)):
+    if isinstance(value, bytes):
         return f"hex_decode('{value.hex()}')"
-    if isinstance(value, int):
-        text = _format_integer(int(value))
+    if type(value) is int:
+        text = _format_integer(value)
     elif isinstance(value, (float, Decimal)):
         text = _format_float(value)
     else:
@@ -80,15 +80,15 @@ def _format_float(value: float | Decimal) -> str:
 
 
 def _format_time(value: object, expression: bool) -> str:
-    match tag_time(value):
-        case {"timestamp": int(ns)} if ns in _I64:
-            text = f"'{to_datetime(ns):%Y-%m-%dT%H:%M:%S}.{ns % 10**9:09}Z'"
+    match measure_time(value):
+        case "timestamp", ns if ns in _I64:
+            text = f"'{Timestamp(ns).to_datetime():%Y-%m-%dT%H:%M:%S}.{ns % 10**9:09}Z'"
             return f"({text} AS DATETIME)" if expression else text
-        case {"duration": int(ns)} if abs(ns) in _I64:
+        case "duration", ns if abs(ns) in _I64:
             return f"{ns}ns"
-        case {"timestamp": _} | {"duration": _} | {"out_of_range": _}:
+        case "timestamp" | "duration" | "out_of_range", _:
             raise ValueError("the value does not fit in 64 bits of nanoseconds")
-        case {"local_timestamp": _}:
+        case "local_timestamp", _:
             raise ValueError("the datetime has no time zone; set its tzinfo")
     raise ValueError(
         f"a {type(value).__name__} has no literal here; pass a str, number, bool, bytes, "

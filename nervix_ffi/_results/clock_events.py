@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from nervix_ffi._data.times import Duration, Timestamp
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs, read_restoration
@@ -16,7 +18,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Pacing:
-    """The parameters of a paced clock. Times are in nanoseconds.
+    """The parameters of a paced clock.
 
     Attributes:
         period: The domain time between ticks.
@@ -26,10 +28,10 @@ class Pacing:
         time_rate: Seconds of domain time per wall-clock second.
     """
 
-    period: int
-    skew: int
-    logical_origin: int
-    utc_anchor: int
+    period: Duration
+    skew: Duration
+    logical_origin: Timestamp
+    utc_anchor: Timestamp
     time_rate: float
 
 
@@ -62,7 +64,7 @@ class ClockChanged(ClockEvent):
 
 @dataclass(frozen=True)
 class ClockTick(ClockEvent):
-    """A paced clock reached a boundary. Timestamps are nanoseconds since the Unix epoch.
+    """A paced clock reached a boundary.
 
     >>> clock = session.attach_clock("simulation")
     >>> clock.next()
@@ -78,9 +80,9 @@ class ClockTick(ClockEvent):
 
     generation: int
     id: int
-    logical_boundary: int
-    authority_utc: int
-    serving_logical: int
+    logical_boundary: Timestamp
+    authority_utc: Timestamp
+    serving_logical: Timestamp
 
 
 @dataclass(frozen=True)
@@ -124,7 +126,19 @@ class ClockEnded(ClockEvent):
 
 
 #: The out-parameters for a clock's pacing and for a tick.
-PACING, TICK = "uint64_t uint64_t int64_t int64_t double", "uint64_t int64_t int64_t int64_t"
+PACING = "uint64_t uint64_t int64_t int64_t double"
+TICK = "uint64_t int64_t int64_t int64_t"
+
+
+def make_tick(domain: str, generation: int, number: int, *times: int) -> ClockTick:
+    """Build a tick from the out-parameters of a native one."""
+    return ClockTick(domain, generation, number, *map(Timestamp, times))
+
+
+def read_pacing(function: Callable[..., CData], source: CData) -> Pacing:
+    """Read the pacing of a native clock or event with the accessor `function`."""
+    period, skew, origin, anchor, rate = call_with_outputs(function, source, out=PACING)
+    return Pacing(Duration(period), Duration(skew), Timestamp(origin), Timestamp(anchor), rate)
 
 
 def read_clock_event(event: CData) -> ClockEvent:
@@ -145,15 +159,11 @@ def read_clock_event(event: CData) -> ClockEvent:
         return ClockGap(domain, kind)
     (generation,) = call_with_outputs(lib.nx_clock_event_generation, event, out="uint64_t")
     if kind == ClockEventKind.TICK:
-        return ClockTick(
+        return make_tick(
             domain, generation, *call_with_outputs(lib.nx_clock_event_tick, event, out=TICK)
         )
     state = enum_or_int(
         ClockState, *call_with_outputs(lib.nx_clock_event_state, event, out="nx_clock_state")
     )
-    pacing = (
-        Pacing(*call_with_outputs(lib.nx_clock_event_paced, event, out=PACING))
-        if state == ClockState.PACED
-        else None
-    )
+    pacing = read_pacing(lib.nx_clock_event_paced, event) if state == ClockState.PACED else None
     return ClockChanged(domain, generation, state, pacing)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.values import from_datetime, to_datetime
+from nervix_ffi._data.times import Duration, Timestamp
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -15,12 +15,12 @@ from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.clock_events import (
-    PACING,
     TICK,
     ClockEvent,
-    ClockTick,
     Pacing,
+    make_tick,
     read_clock_event,
+    read_pacing,
 )
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._stream import Source, Stream, bind_wait
@@ -34,23 +34,12 @@ if TYPE_CHECKING:
     from nervix_ffi.aio._session import Session
 
 
-_TIMESTAMP_HINT = "pass a timezone-aware datetime, or nanoseconds since 1970 as from time.time_ns()"
-
 #: 11 days after the epoch. A smaller timestamp was probably given in seconds or milliseconds.
 _MIN_PLAUSIBLE_NS = 10**15
 
 
-def _nanoseconds(timestamp: int | datetime) -> int:
-    """Convert a timestamp to nanoseconds since the Unix epoch."""
-    if isinstance(timestamp, datetime):
-        return from_datetime(timestamp)
-    if not hasattr(timestamp, "__index__"):
-        raise TypeError(f"{type(timestamp).__name__} is not a timestamp; {_TIMESTAMP_HINT}")
-    return timestamp
-
-
 def _or_now(utc: int | datetime | None) -> int:
-    return time.time_ns() if utc is None else _nanoseconds(utc)
+    return time.time_ns() if utc is None else Timestamp(utc)
 
 
 class ClockReading:
@@ -61,7 +50,7 @@ class ClockReading:
     >>> reading.state.name, reading.pacing.time_rate
     ('PACED', 1.0)
     >>> reading.wall_duration_until(reading.logical_time_at())
-    0
+    <Duration 0:00:00>
 
     Timestamp arguments are timezone-aware datetimes or nanoseconds since the Unix epoch. Take a new
     reading after a ClockChanged or a ClockGap.
@@ -83,25 +72,25 @@ class ClockReading:
         self.state = enum_or_int(ClockState, lib.nx_domain_clock_state(pointer))
         self.pacing: Pacing | None = None
         if self.state == ClockState.PACED:
-            self.pacing = Pacing(*call_with_outputs(lib.nx_domain_clock_paced, pointer, out=PACING))
+            self.pacing = read_pacing(lib.nx_domain_clock_paced, pointer)
         tick = call_with_outputs(lib.nx_domain_clock_tick, pointer, out=TICK)
-        self.tick = ClockTick(self.domain, self.generation, *tick) if tick else None
+        self.tick = make_tick(self.domain, self.generation, *tick) if tick else None
 
     def __repr__(self) -> str:
         when = ""
         with suppress(Error):  # A stopped clock has no time.
-            when = f" {to_datetime(self.logical_time_at(self._read_at))}"
+            when = f" {self.logical_time_at(self._read_at).to_datetime()}"
         domain = printable_name(self.domain)
         return f"<ClockReading {domain} generation={self.generation} {self.state}{when}>"
 
-    def logical_time_at(self, utc: int | datetime | None = None) -> int:
+    def logical_time_at(self, utc: int | datetime | None = None) -> Timestamp:
         """Convert wall-clock time to domain time.
 
         Args:
             utc: A wall-clock timestamp. Defaults to now.
 
         Returns:
-            Nanoseconds since the Unix epoch.
+            The domain time.
 
         Raises:
             TypeMismatchError: The clock is stopped or not installed.
@@ -109,11 +98,11 @@ class ClockReading:
         (logical,) = call_with_outputs(
             lib.nx_domain_clock_logical_time_at, self._pointer, _or_now(utc), out="int64_t"
         )
-        return int(logical)
+        return Timestamp(logical)
 
     def wall_duration_until(
         self, target: int | datetime, *, utc: int | datetime | None = None
-    ) -> int:
+    ) -> Duration:
         """Compute the wall-clock time from `utc` until a domain time.
 
         Args:
@@ -121,26 +110,28 @@ class ClockReading:
             utc: A wall-clock timestamp. Defaults to now.
 
         Returns:
-            Nanoseconds, or 0 if `target` has passed.
+            The time to wait, or 0 if `target` has passed.
 
         Raises:
             TypeMismatchError: The clock is stopped or not installed.
         """
-        timestamps = _or_now(utc), _nanoseconds(target)
+        timestamps = _or_now(utc), Timestamp(target)
         (duration,) = call_with_outputs(
             lib.nx_domain_clock_wall_duration_until, self._pointer, *timestamps, out="uint64_t"
         )
-        return int(duration)
+        return Duration(duration)
 
-    def admission_window(self, utc: int | datetime | None = None) -> tuple[int, int] | None:
+    def admission_window(
+        self, utc: int | datetime | None = None
+    ) -> tuple[Timestamp, Timestamp] | None:
         """Compute the range of ticks that admit events.
 
         Args:
             utc: A wall-clock timestamp. Defaults to now.
 
         Returns:
-            The domain times of the earliest and the latest tick, in nanoseconds. None for an
-            unpaced clock, which admits every event.
+            The domain times of the earliest and the latest tick. None for an unpaced clock, which
+            admits every event.
 
         Raises:
             TypeMismatchError: The clock is stopped or not installed.
@@ -149,7 +140,7 @@ class ClockReading:
         has_window, earliest, latest = call_with_outputs(
             lib.nx_domain_clock_admission_window, self._pointer, now, out=out
         )
-        return (earliest, latest) if has_window else None
+        return (Timestamp(earliest), Timestamp(latest)) if has_window else None
 
     def admits(self, event: int | datetime, *, utc: int | datetime | None = None) -> bool:
         """Check an event's timestamp against the admission window.
@@ -164,7 +155,7 @@ class ClockReading:
         Raises:
             TypeMismatchError: The clock is stopped or not installed.
         """
-        timestamps = _or_now(utc), _nanoseconds(event)
+        timestamps = _or_now(utc), Timestamp(event)
         (admitted,) = call_with_outputs(
             lib.nx_domain_clock_admits, self._pointer, *timestamps, out="bool"
         )
@@ -193,9 +184,11 @@ class ClockReading:
             TypeMismatchError: The clock is stopped or not installed.
         """
         reached = ffi.new("bool *")
-        timestamp = _nanoseconds(target)
+        timestamp = Timestamp(target)
         if 0 < timestamp < _MIN_PLAUSIBLE_NS < self.logical_time_at():
-            raise InvalidArgumentError(f"{timestamp} is in January 1970; {_TIMESTAMP_HINT}")
+            raise InvalidArgumentError(
+                f"{timestamp} is in January 1970; pass a datetime or nanoseconds"
+            )
         call = self._pointer, timestamp, TOKEN, reached
         await wait(self._session, lib.nxx_session_sleep_until, Deadline(timeout, cancel), *call)
         return bool(reached[0])
@@ -213,8 +206,7 @@ class Clock(Stream[ClockEvent]):
     """An attached domain clock, returned by `Session.attach_clock` (guide: "Clocks").
 
     >>> async with session.attach_clock("simulation") as clock:
-    ...     now = clock.read().logical_time_at()
-    ...     await clock.sleep_until(now + 200_000_000)
+    ...     await clock.sleep_until(clock.now() + 200_000_000)
     True
 
     Iterating it yields ClockTick, ClockChanged and ClockGap events, and ClockEnded if the server
@@ -255,6 +247,44 @@ class Clock(Stream[ClockEvent]):
         if reading is None:
             raise ClosedError(self._closed_message)
         return reading
+
+    def now(self) -> Timestamp:
+        """Return the domain's current time without waiting.
+
+        Raises:
+            ClosedError: The clock is no longer attached.
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        return self.read().logical_time_at()
+
+    async def sleep(
+        self,
+        duration: Duration | timedelta,
+        *,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
+    ) -> bool:
+        """Sleep for a span of domain time.
+
+        Args:
+            duration: How far the domain's clock must advance. A bare number is refused, because
+                `time.sleep` takes seconds and the other methods take nanoseconds.
+            timeout: Seconds of wall-clock time to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Returns:
+            True once the time has passed. False as soon as the clock changes or the connection
+            is lost.
+
+        Raises:
+            DeadlineError: The timeout expired.
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        if not isinstance(duration, (Duration, timedelta)):
+            raise TypeError(f"pass a timedelta or a Duration, not {type(duration).__name__}")
+        reading = self.read()
+        target = reading.logical_time_at() + duration
+        return await reading.sleep_until(target, timeout=timeout, cancel=cancel)
 
     async def sleep_until(
         self,

@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from nervix_ffi import Gap, to_datetime
+from nervix_ffi import Gap, Timestamp
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._text import printable
@@ -122,4 +122,4 @@ def pluralize(count: int, noun: str) -> str:
 
 def format_timestamp(nanoseconds: int) -> str:
     """Format a timestamp as RFC 3339 with nanoseconds."""
-    return f"{to_datetime(nanoseconds):%Y-%m-%dT%H:%M:%S}.{nanoseconds % 10**9:09}Z"
+    return f"{Timestamp(nanoseconds).to_datetime():%Y-%m-%dT%H:%M:%S}.{nanoseconds % 10**9:09}Z"

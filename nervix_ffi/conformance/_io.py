@@ -18,6 +18,7 @@ from nervix_ffi import (
     Producer,
     RejectedError,
     Submission,
+    Timestamp,
 )
 from nervix_ffi.conformance._checks import (
     TIMEOUT_SECONDS,
@@ -226,7 +227,7 @@ def _plain_row(number: int) -> dict[str, Any]:
         "flag": True,
         "text": None,
         "raw": None,
-        "at": 1,
+        "at": Timestamp(1),
         "maybe": 2**53,
         "tags": ["x"],
         "grid": [[-1, 1], [2, -2]],
@@ -251,11 +252,11 @@ def _extreme_rows() -> list[dict[str, Any]]:
             "f64v": sys.float_info.max,
             "text": "h\u00e9llo \u4e16\u754c \U0001f680",
             "raw": bytes.fromhex("00fffe8000"),
-            "at": _max_signed(64),
+            "at": Timestamp(_max_signed(64)),
             "maybe": None,
             "tags": ["a", "", "h\u00e9llo"],
             "grid": [[1, -2], [_max_signed(16), -_max_signed(16) - 1]],
-            "spans": [[-_max_signed(64) - 1, _max_signed(64)]],
+            "spans": [[Timestamp(-_max_signed(64) - 1), Timestamp(_max_signed(64))]],
         },
         _plain_row(2)
         | smallest
@@ -265,7 +266,7 @@ def _extreme_rows() -> list[dict[str, Any]]:
             "flag": False,
             "text": "a\0b",
             "raw": b"",
-            "at": -_max_signed(64) - 1,
+            "at": Timestamp(-_max_signed(64) - 1),
             "maybe": 0,
             "tags": [],
             "grid": [[0, 0], [0, 0]],

@@ -13,7 +13,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, NoReturn
 
-from nervix_ffi import from_datetime, to_datetime
+from nervix_ffi import Timestamp
 
 RFC3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?Z")
 
@@ -38,18 +38,15 @@ def format_duration(nanoseconds: int) -> str:
 
 def format_time(nanoseconds: int) -> str:
     """Format a timestamp as RFC 3339 with 0, 3, 6 or 9 fractional digits."""
-    digits = f"{nanoseconds % 10**9:09}"
-    while digits.endswith("000"):
-        digits = digits[:-3]
-    return f"{to_datetime(nanoseconds):%Y-%m-%dT%H:%M:%S}{f'.{digits}' if digits else ''}Z"
+    return Timestamp(nanoseconds).isoformat()
 
 
-def parse_time(text: str) -> int:
+def parse_time(text: str) -> Timestamp:
     """Parse an RFC 3339 timestamp into nanoseconds since the Unix epoch."""
     match = RFC3339.fullmatch(text)
     if match is None:
         raise ValueError(f"expected a timestamp such as 2030-01-01T00:00:00Z, got {text!r}")
-    return from_datetime(datetime.fromisoformat(f"{match[1]}+00:00")) + int(
+    return Timestamp(datetime.fromisoformat(f"{match[1]}+00:00")) + int(
         (match[2] or "").ljust(9, "0")
     )
 
@@ -70,10 +67,8 @@ class Reading:
 
     def row(self) -> dict[str, Any]:
         """Return the reading as a row for the ingestor."""
-        return {
-            name: getattr(self, name)
-            for name in ("reading_id", "sensor", "tick", "occurred_at", "value")
-        }
+        row = {name: getattr(self, name) for name in ("reading_id", "sensor", "tick", "value")}
+        return {**row, "occurred_at": Timestamp(self.occurred_at)}
 
 
 class JsonLinesFile(ABC):

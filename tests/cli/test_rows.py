@@ -16,6 +16,7 @@ import pyarrow.parquet
 import pytest
 from rich.text import Text
 
+from nervix_ffi import Timestamp
 from nervix_ffi.cli._output import out
 from nervix_ffi.cli._watch import Screen
 from nervix_ffi.testing import LoopbackNode
@@ -25,7 +26,12 @@ from tests.support.terminal import CTRL_C, Terminal
 Started = Callable[..., "subprocess.Popen[str]"]
 
 ROWS: list[dict[str, Any]] = [
-    {"item": 'a "lamp", lit', "cents": 4200, "at": 1_700_000_000_123_456_789, "card": "1234"},
+    {
+        "item": 'a "lamp", lit',
+        "cents": 4200,
+        "at": Timestamp(1_700_000_000_123_456_789),
+        "card": "1234",
+    },
     {"item": "Öl", "cents": None, "at": None, "card": None},
 ]
 

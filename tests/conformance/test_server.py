@@ -21,8 +21,14 @@ TIMEOUT_SECONDS = 30
 MODE = "MODE ACK SEQUENTIAL ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 1s"
 ERRORS = "FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
 ROWS = [
-    {"item": "it's a lämp", "cents": 2**63 - 1, "rate": 5e-5, "sold": 1, "tags": ["a", ""]},
-    {"item": "", "cents": -(2**63), "rate": None, "sold": 2**62, "tags": []},
+    {
+        "item": "it's a lämp",
+        "cents": 2**63 - 1,
+        "rate": 5e-5,
+        "sold": nervix_ffi.Timestamp(1),
+        "tags": ["a", ""],
+    },
+    {"item": "", "cents": -(2**63), "rate": None, "sold": nervix_ffi.Timestamp(2**62), "tags": []},
 ]
 
 

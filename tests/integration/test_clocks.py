@@ -527,7 +527,7 @@ def test_invalid_timestamp_type(clock: nervix_ffi.Clock, value: Any) -> None:
 def test_timestamp_accepts_datetime_and_integers(clock: nervix_ffi.Clock) -> None:
     now = clock.read()
     day = datetime(2030, 1, 1, tzinfo=timezone.utc)
-    assert now.logical_time_at(day) == now.logical_time_at(nervix_ffi.from_datetime(day))
+    assert now.logical_time_at(day) == now.logical_time_at(int(nervix_ffi.Timestamp(day)))
     assert now.sleep_until(datetime(2000, 1, 1, tzinfo=timezone.utc), timeout=TIMEOUT_S)
     timestamp = numpy.int64(LAST)
     assert now.admits(timestamp) == now.admits(LAST)

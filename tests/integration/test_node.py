@@ -16,7 +16,15 @@ import pyarrow
 import pytest
 
 import nervix_ffi
-from nervix_ffi import REDACTED, CommandFailed, ConnectError, InvalidArgumentError, Rows, Session
+from nervix_ffi import (
+    REDACTED,
+    CommandFailed,
+    ConnectError,
+    InvalidArgumentError,
+    Rows,
+    Session,
+    Timestamp,
+)
 from nervix_ffi.enums import Origin, Part
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackError, LoopbackNode
 from tests.support.programs import program, run_python, start_python
@@ -44,10 +52,10 @@ PLANTS = [
         "note": None,
         "tags": ["", "héllo 世界", "x\0y"],
         "grid": [[1, -2], [32767, -32768]],
-        "spans": [[-(2**63), 2**63 - 1], [0, 1]],
+        "spans": [[Timestamp(-(2**63)), Timestamp(2**63 - 1)], [Timestamp(0), Timestamp(1)]],
         "heights": [0.5, -0.0, 3.4028234663852886e38],
         "raw": b"\x00\xff\xfe",
-        "at": -1,
+        "at": Timestamp(-1),
         "alive": True,
         "secret": ["hidden"],
     },
@@ -60,7 +68,7 @@ PLANTS = [
         "spans": [],
         "heights": [],
         "raw": b"",
-        "at": 2**63 - 1,
+        "at": Timestamp(2**63 - 1),
         "alive": False,
         "secret": [],
     },

@@ -92,7 +92,11 @@ def test_duration_round_trip(newer: LoopbackNode) -> None:
             "CREATE SCHEMA trip (took DURATION); CREATE RELAY trips SCHEMA trip UNBRANCHED;"
         )
         trips = session.subscribe("trips")
-        newer.publish("trips", [{"took": timedelta(minutes=3)}, {"took": 5}], domain=DOMAIN)
+        newer.publish(
+            "trips",
+            [{"took": timedelta(minutes=3)}, {"took": nervix_ffi.Duration(5)}],
+            domain=DOMAIN,
+        )
         event = trips.next(timeout=TIMEOUT_S)
         assert event.schema.fields[0].levels[0].type is Type.DURATION
         assert event.rows() == [{"took": 180 * 10**9}, {"took": 5}]

@@ -19,7 +19,7 @@ import pyarrow as pa
 import pydantic
 import pytest
 
-from nervix_ffi import REDACTED, Batch, DataError, InvalidArgumentError, Schema
+from nervix_ffi import REDACTED, Batch, DataError, Duration, InvalidArgumentError, Schema, Timestamp
 from nervix_ffi._data.row_encoder import RowEncoder
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._data.values import Redacted
@@ -92,7 +92,7 @@ def test_annotations_choose_the_precision() -> None:
         b: int = field(init=False)
 
     schema = Schema("a DATETIME, b DATETIME, unused I64 OPTIONAL")
-    (row,) = Batch.from_data(schema, [{"a": 1999, "b": 1999}]).rows(Times)
+    (row,) = Batch.from_data(schema, [{"a": Timestamp(1999), "b": Timestamp(1999)}]).rows(Times)
     assert (row.a.microsecond, row.b) == (1, 1999)
 
 
@@ -123,7 +123,7 @@ async def test_subscriptions_yield_models(api: Any) -> None:
             with pytest.raises(TypeMismatchError) as caught:
                 payments.rows(make_dataclass("Plain", [("card", str | None)]))
             assert caught.value.field == "card"
-            node.publish("payments", [{"at": 0, "card": "1"}] * 3)
+            node.publish("payments", [{"at": Timestamp(0), "card": "1"}] * 3)
             assert await anext(payments.rows(Payment)) == expected
             assert await anext(payments.rows()) == {"at": 0, "card": REDACTED}
             assert (await payments.next(timeout=30)).rows(Payment) == [expected]
@@ -159,6 +159,9 @@ VALUES += [
     b"x" * 999,
     NOON.replace(tzinfo=None),
     timedelta(0),
+    Timestamp(-(2**63)),
+    Timestamp(2**63),
+    Duration(1),
     [1],
 ]
 

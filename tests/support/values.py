@@ -13,6 +13,8 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 from hypothesis import strategies as st
 
+from nervix_ffi import Timestamp
+
 INTEGERS = {
     name: (bits, name[0] == "I")
     for name, bits in (
@@ -205,7 +207,9 @@ def from_python(kind: Kind, value: Any) -> Any:
             return "nan"
         code = (">f", ">d")[kind.name == "F64"]
         return int.from_bytes(struct.pack(code, value), "big")
-    wanted = {"BOOL": bool, "STRING": str, "BYTES": bytes}.get(kind.name, int)
+    wanted = {"BOOL": bool, "STRING": str, "BYTES": bytes, "DATETIME": Timestamp}.get(
+        kind.name, int
+    )
     assert type(value) is wanted, f"{kind.name} came as {type(value).__name__}"
     return value
 

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nervix_ffi import REDACTED, Batch, DataError, InvalidArgumentError, Schema
+from nervix_ffi import REDACTED, Batch, DataError, Duration, InvalidArgumentError, Schema, Timestamp
 from nervix_ffi._data.fields import Level
 from nervix_ffi.enums import Type
 from tests.unit.strategies import schemas
@@ -35,8 +35,8 @@ VALUES: dict[Type, st.SearchStrategy[Any]] = {
     Type.BOOL: st.booleans(),
     Type.STRING: st.text(st.characters(exclude_categories=["Cs"]), max_size=5),
     Type.BYTES: st.binary(max_size=5),
-    Type.DATETIME: st.integers(-(2**63), 2**63 - 1),
-    Type.DURATION: st.integers(-(2**63), 2**63 - 1),
+    Type.DATETIME: st.integers(-(2**63), 2**63 - 1).map(Timestamp),
+    Type.DURATION: st.integers(-(2**63), 2**63 - 1).map(Duration),
 }
 
 
@@ -116,7 +116,7 @@ def test_f32_rounding() -> None:
 
 def test_timestamps() -> None:
     noon = datetime(2030, 1, 1, 12, tzinfo=timezone(timedelta(hours=1)))
-    assert column("n DATETIME", 5, noon, pd.Timestamp(7, unit="ns", tz="UTC")) == [
+    assert column("n DATETIME", Timestamp(5), noon, pd.Timestamp(7, unit="ns", tz="UTC")) == [
         5,
         1_893_495_600_000_000_000,
         7,

@@ -307,7 +307,12 @@ def test_arrow_round_trip(nervix: Any) -> None:
     fields = "n U64, raw BYTES OPTIONAL, tags VEC<STRING>, spans VEC<ARRAY<DATETIME, 2>> OPTIONAL"
     rows = [
         {"n": 2**64 - 1, "raw": b"\0\xff", "tags": ["h\u00e9", ""], "spans": None},
-        {"n": 0, "raw": None, "tags": [], "spans": [[1, 2], [3, 4]]},
+        {
+            "n": 0,
+            "raw": None,
+            "tags": [],
+            "spans": [[nervix.Timestamp(n), nervix.Timestamp(2)] for n in (1, 3)],
+        },
     ]
     graph = SHOP_GRAPH.read_text().replace("item STRING, cents I64", fields)
     with (

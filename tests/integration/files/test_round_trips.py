@@ -22,7 +22,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from nervix_ffi import Batch, Schema
+from nervix_ffi import Batch, Duration, Schema, Timestamp
 from nervix_ffi._files import text
 from nervix_ffi._files.draft import draft_schema
 from nervix_ffi._files.options import FORMATS
@@ -49,8 +49,8 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "BOOL": st.booleans(),
     "STRING": STRINGS | st.just("a\0"),
     "BYTES": st.binary(max_size=3),
-    "DATETIME": integers(-(2**63), 2**63),
-    "DURATION": integers(-(2**63), 2**63),
+    "DATETIME": integers(-(2**63), 2**63).map(Timestamp),
+    "DURATION": integers(-(2**63), 2**63).map(Duration),
 }
 
 

@@ -302,9 +302,9 @@ fn to_bool(value: &Value<'_>) -> Converted<bool> {
 
 pub(super) fn to_timestamp(value: &Value<'_>, options: &Options) -> Converted<i128> {
     let zone = options.timezone.as_ref();
-    let unit = options
-        .epoch_unit
-        .ok_or("a number needs a unit; set the epoch unit to s, ms, us or ns");
+    let unit = options.epoch_unit.ok_or(
+        "a number needs a unit; use a timestamp, or load with an epoch unit of s, ms, us or ns",
+    );
     match value {
         Value::Timestamp(ns) => Ok(*ns),
         Value::LocalTimestamp(ns) | Value::Date(ns) => time::localize(*ns, zone),
@@ -319,9 +319,9 @@ pub(super) fn to_timestamp(value: &Value<'_>, options: &Options) -> Converted<i1
 }
 
 fn to_duration(value: &Value<'_>, options: &Options) -> Converted<i128> {
-    let unit = options
-        .duration_unit
-        .ok_or("a number needs a unit; set the duration unit to s, ms, us or ns");
+    let unit = options.duration_unit.ok_or(
+        "a number needs a unit; use a duration, or load with a duration unit of s, ms, us or ns",
+    );
     match value {
         Value::Duration(ns) | Value::Time(ns) => Ok(*ns),
         Value::Text(text) | Value::String(text) => match time::parse_duration(text.trim_ascii()) {

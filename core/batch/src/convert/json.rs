@@ -3,11 +3,13 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 use serde_core::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::value::{decode_hex, Value, UNSUPPORTED};
 use super::{Converted, DataError};
+use crate::fields::element;
 
 const MAX_DEPTH: usize = 64;
 
@@ -99,7 +101,7 @@ pub(super) fn file_value(json: &str) -> Value<'_> {
 }
 
 /// Decodes valid JSON from a host, in which an object is a type tag with its payload.
-pub(super) fn host_value(json: &str, depth: usize) -> Value<'_> {
+pub(super) fn host_value<'a>(json: &'a str, field: &RowField, depth: usize) -> Value<'a> {
     let value = match file_value(json) {
         _ if depth > MAX_DEPTH => None,
         Value::Text(text) => Some(Value::String(text)),
@@ -107,36 +109,58 @@ pub(super) fn host_value(json: &str, depth: usize) -> Value<'_> {
             text.parse().ok().map(Value::HostFloat)
         }
         Value::Number(text) => Some(text.parse().map_or(Value::Number(text), Value::Int)),
-        Value::Json(text) if text.starts_with('{') => tagged_value(text, depth + 1),
-        Value::Json(text) => split_list(text)
-            .ok()
-            .map(|items| Value::List(items.map(|item| host_value(item, depth + 1)).collect())),
+        Value::Json(text) if text.starts_with('{') => tagged_value(text, field, depth + 1),
+        Value::Json(text) => split_list(text).ok().map(|items| {
+            Value::List(
+                items
+                    .map(|item| host_value(item, field, depth + 1))
+                    .collect(),
+            )
+        }),
         other => Some(other),
     };
     value.unwrap_or(Value::Invalid(UNSUPPORTED))
 }
 
-fn tagged_value(json: &str, depth: usize) -> Option<Value<'_>> {
+fn tagged_value<'a>(json: &'a str, field: &RowField, depth: usize) -> Option<Value<'a>> {
     let (tag, payload) = split_object(json).ok()?.pop()?;
     Some(match &*tag {
         "float" => Value::HostFloat(f64::from_bits(payload.parse().ok()?)),
         "decimal" => Value::Decimal(unquote(payload).ok()?),
         "bytes" => Value::Bytes(decode_hex(&unquote(payload).ok()?).ok()?.into()),
-        "timestamp" => Value::Timestamp(payload.parse().ok()?),
+        "timestamp_ns" | "duration_ns" if holds_integers(&field.field_type) => {
+            Value::Int(payload.parse().ok()?)
+        }
+        "timestamp" | "timestamp_ns" => Value::Timestamp(payload.parse().ok()?),
         "local_timestamp" => Value::LocalTimestamp(payload.parse().ok()?),
         "date" => Value::Date(payload.parse().ok()?),
         "time" => Value::Time(payload.parse().ok()?),
-        "duration" => Value::Duration(payload.parse().ok()?),
+        "duration" | "duration_ns" => Value::Duration(payload.parse().ok()?),
         "object" => {
             let entries = split_object(payload).ok()?.into_iter();
             Value::Object(
                 entries
-                    .map(|(key, item)| (key, host_value(item, depth)))
+                    .map(|(key, item)| (key, host_value(item, field, depth)))
                     .collect(),
             )
         }
+        "secret" if field.sensitive => host_value(payload, field, depth),
+        "secret" => Value::Invalid(
+            "the value is a secret, but the field is not SENSITIVE; mark the field, or send \
+             get_secret_value()",
+        ),
         "redacted" => Value::Invalid("the value is redacted; replace it before sending the row"),
         "out_of_range" => Value::Invalid(super::OUT_OF_RANGE),
         _ => return None,
     })
+}
+
+fn holds_integers(field_type: &FieldType) -> bool {
+    use ScalarType::{I16, I32, I64, I8, U16, U32, U64, U8};
+    match &field_type.shape {
+        FieldTypeShape::ScalarFieldType(scalar) => {
+            matches!(scalar.scalar, U8 | I8 | U16 | I16 | U32 | I32 | U64 | I64)
+        }
+        _ => element(field_type).is_some_and(holds_integers),
+    }
 }

@@ -264,7 +264,7 @@ impl RowSink for BatchSink<'_> {
             match self.columns.get_mut(index) {
                 Some(column) if column.len() > row => return Err(collision(&column.field.name)),
                 Some(column) if self.format == Format::Rows => {
-                    column.push_host(&json::host_value(text, 0))?
+                    column.push_host(&json::host_value(text, column.field, 0))?
                 }
                 Some(column) => column.push(&json::file_value(text))?,
                 None => {}
