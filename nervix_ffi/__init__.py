@@ -10,8 +10,11 @@ The asyncio API is in ``nervix_ffi.aio``.
 
 import typing
 
-# Routes the C functions before any other module uses them.
-from nervix_ffi import _adapter  # noqa: F401
+from nervix_ffi._native.library import Library, library
+
+if not library().bundled:
+    # Routes the C functions before any other module uses them.
+    from nervix_ffi import _adapter  # noqa: F401
 
 # isort: split
 from nervix_ffi._data.arrow import Table
@@ -24,7 +27,6 @@ from nervix_ffi._data.values import REDACTED, Redacted
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
 from nervix_ffi._native.deadline import CancelToken
-from nervix_ffi._native.library import Library, library
 from nervix_ffi._native.log import Notice
 from nervix_ffi._plexus.statements import Statement
 from nervix_ffi._results.archives import (

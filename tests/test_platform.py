@@ -44,11 +44,7 @@ def folder(tmp_path: Path) -> Path:
 def test_asyncio_wakes_calls(
     node: LoopbackNode,
     new_loop: Callable[[], asyncio.AbstractEventLoop],
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # Periodic polling would hide a lost wake-up.
-    monkeypatch.setattr(aio._wait, "LOG_INTERVAL_S", 3600)
-
     async def main() -> None:
         async with aio.connect(node.uri, domain="shop") as session:
             await asyncio.gather(*(session.execute("SHOW INGESTORS;") for _ in range(100)))

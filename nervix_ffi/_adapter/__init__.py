@@ -14,9 +14,7 @@ no pointer ever reaches a library that did not create it.
 
 # Importing a module registers its replacements.
 from nervix_ffi._adapter import batches, calls, clocks, connect, details, routing, sessions
-from nervix_ffi._native.library import library
 
 __all__ = ["batches", "calls", "clocks", "connect", "details", "sessions"]
 
-if not library().bundled:
-    routing.install()
+routing.install()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -11,7 +12,9 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.routing import replacement
+from nervix_ffi._native.call import Call
 from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
+from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import (
     ffi,
     official,
@@ -19,6 +22,7 @@ from nervix_ffi._native.library import (
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check, read_error
 from nervix_ffi._native.owner import Owner, adopt
+from nervix_ffi._native.waker import Waker
 from nervix_ffi._platform import register_at_fork
 from nervix_ffi.enums import ErrorKind
 from nervix_ffi.errors import (
@@ -85,83 +89,109 @@ def nx_cancel_trigger(token: CData) -> None:
     official.nx_cancel_trigger(token)
 
 
-class _Job:
-    """A call on a worker thread. It uses plain locks, which KeyboardInterrupt cannot corrupt."""
+class _BlockingCall(Call):
+    """A call that blocks until it ends. Waking it triggers its token, if it was cancelled."""
 
-    def __init__(self, call: Callable[[], object]) -> None:
-        self.call = call
-        #: At most one. Popping it avoids a reference cycle through its traceback.
-        self.errors: list[BaseException] = []
-        self.done = False
+    __slots__ = ("_claim", "_errors", "_is_done")
+
+    def __init__(self) -> None:
+        super().__init__(Waker())
         #: Taken by the worker to start the call, or by the caller to prevent that.
-        self.claim = threading.Lock()
-        self.wakeup = threading.Lock()
-        self.wakeup.acquire()
+        self._claim = threading.Lock()
+        #: At most one. Popping it avoids a reference cycle through its traceback.
+        self._errors: list[BaseException] = []
+        self._is_done = False
 
-    def wait(self) -> bool:
-        """Wait briefly, and return whether the call has ended."""
-        return self.done or self.wakeup.acquire(timeout=POLL_INTERVAL_S)
+    def _new_token(self) -> CData:
+        return NULL  # It depends on the deadline.
+
+    def wake(self) -> None:
+        token = self.token
+        if token != NULL and self._is_cancelled():
+            nx_cancel_trigger(token)
+
+    def run(self) -> None:
+        """Make the call, on a worker if this thread must watch for signals or the deadline."""
+        self._join()
+        self.wake()
+        # The margin covers the time since new_token() checked the same deadline.
+        is_long = MAX_DEADLINE_S / 2 < self._deadline.remaining() < math.inf
+        handles_signals = threading.get_ident() == threading.main_thread().ident
+        worker = _take_worker() if handles_signals or is_long else None
+        if worker is None:
+            self._invoke()
+            return
+        has_expired = False
+        try:
+            worker.put(self)
+            while not self._is_done:
+                if is_long and not has_expired and self._deadline.remaining() == 0:
+                    has_expired = True
+                    nx_cancel_trigger(self.token)
+                self.waker.sleep(
+                    self._deadline.remaining() if is_long and not has_expired else math.inf
+                )
+        except BaseException:
+            # Let the call return first, so that the caller can keep a result that just arrived.
+            if not self._claim.acquire(blocking=False):
+                nx_cancel_trigger(self.token)
+                while not self._is_done and self.waker.pid == os.getpid():
+                    self.waker.sleep(math.inf)
+            self._errors.clear()
+            raise
+        if self._errors and has_expired and isinstance(self._errors[0], CancelledError):
+            raise DeadlineError("the call timed out") from self._errors.pop()
+        if self._errors:
+            raise self._errors.pop()
+
+    def run_on_worker(self, worker: SimpleQueue[_BlockingCall]) -> None:
+        try:
+            if self._claim.acquire(blocking=False):
+                self._invoke()
+        except BaseException as error:
+            self._errors.append(error)
+        _idle_workers.append(worker)
+        self._is_done = True
+        self.waker.wake()
 
 
 #: The queues of idle workers. ThreadPoolExecutor would refuse calls from atexit handlers.
-_idle_workers: list[SimpleQueue[_Job]] = []
+_idle_workers: list[SimpleQueue[_BlockingCall]] = []
 register_at_fork(after_in_child=_idle_workers.clear)
 
 
-def _work(jobs: SimpleQueue[_Job]) -> None:
+def _work(calls: SimpleQueue[_BlockingCall]) -> None:
     while True:
-        job = jobs.get()
-        try:
-            if job.claim.acquire(blocking=False):
-                job.call()
-        except BaseException as error:
-            job.errors.append(error)
-        del job.call
-        _idle_workers.append(jobs)
-        job.done = True
-        job.wakeup.release()
+        calls.get().run_on_worker(calls)
 
 
-def _take_worker() -> SimpleQueue[_Job] | None:
+def _take_worker() -> SimpleQueue[_BlockingCall] | None:
     """Return a worker's queue, or None if the interpreter is exiting and may not run it."""
     if not threading.main_thread().is_alive():
         return None
     try:
         return _idle_workers.pop()
     except IndexError:
-        jobs: SimpleQueue[_Job] = SimpleQueue()
-        threading.Thread(target=_work, args=(jobs,), name="nervix-call", daemon=True).start()
-        return jobs
+        calls: SimpleQueue[_BlockingCall] = SimpleQueue()
+        threading.Thread(target=_work, args=[calls], name="nervix-call", daemon=True).start()
+        return calls
 
 
-def run(call: Callable[[], object], cancel: Callable[[], object], deadline: Deadline) -> None:
-    """Make a blocking call, on a worker if this thread must watch for signals or the deadline."""
-    # The margin covers the time since new_token() checked the same deadline.
-    long_deadline = MAX_DEADLINE_S / 2 < deadline.remaining() < math.inf
-    handles_signals = threading.current_thread() is threading.main_thread()
-    jobs = _take_worker() if handles_signals or long_deadline else None
-    if jobs is None:
-        call()
-        return
-    job, expired = _Job(call), False
+def wait(
+    handle: Handle | None,
+    function: Callable[..., CData],
+    deadline: Deadline,
+    *arguments: object,
+    between: Callable[[], object] | None = None,
+) -> None:
+    """Make a call, in place of ``nervix_ffi._runtime.wait.wait``."""
+    call = _BlockingCall()
     try:
-        jobs.put(job)
-        while not job.wait():
-            if long_deadline and deadline.remaining() == 0:
-                expired = True
-                cancel()
-    except BaseException:
-        # Let the call return first, so that the caller can keep a result that just arrived.
-        if not job.claim.acquire(blocking=False):
-            cancel()
-            while not job.wait():
-                pass
-        job.errors.clear()
-        raise
-    if job.errors and expired and isinstance(job.errors[0], CancelledError):
-        raise DeadlineError("the call timed out") from job.errors.pop()
-    if job.errors:
-        raise job.errors.pop()
+        call.token = new_token(deadline)
+        call.start(handle, function, deadline, arguments)
+        call.run()
+    finally:
+        call.end()
 
 
 def read_through_outages(read: Callable[..., CData], *arguments: object) -> CData:

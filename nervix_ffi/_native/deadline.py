@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import math
 import time
-from typing import TYPE_CHECKING
+from types import SimpleNamespace
 
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.waker import Waiters
 from nervix_ffi._pickling import refuse_pickling
 from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: The wait for a timeout of 0. The library checks the deadline before returning a ready result.
 MIN_WAIT_S = 0.01
 
 #: How often a wait outside the library checks its cancel token.
 POLL_INTERVAL_S = 0.05
+
+#: Out of the reach of freezegun, under which timeouts would never expire.
+_clock = SimpleNamespace(now=time.monotonic)
 
 
 def _expiry_time(timeout: float | None, min_wait: float = 0.0) -> float:
@@ -32,7 +32,8 @@ def _expiry_time(timeout: float | None, min_wait: float = 0.0) -> float:
         raise InvalidArgumentError(
             f"timeout must be a number of seconds, 0 or more, or None for no limit; got {timeout}"
         )
-    return time.monotonic() + max(timeout, min_wait)
+    now: float = _clock.now()
+    return now + max(timeout, min_wait)
 
 
 class CancelToken:
@@ -60,8 +61,7 @@ class CancelToken:
 
     def __init__(self, timeout: float | None = None) -> None:
         self._expires_at = _expiry_time(timeout)
-        #: The native tokens of the pending calls.
-        self._calls: set[CData] = set()
+        self._waiters = Waiters()
         self.triggered = False
 
     def __reduce__(self) -> str:
@@ -70,8 +70,7 @@ class CancelToken:
     def trigger(self) -> None:
         """Make all pending and future calls that use this token raise CancelledError."""
         self.triggered = True
-        for token in list(self._calls):
-            lib.nx_cancel_trigger(token)
+        self._waiters.wake()
 
 
 class Deadline:
@@ -105,4 +104,10 @@ class Deadline:
 
     def remaining(self) -> float:
         """Return the seconds left: 0 after the deadline, and infinity without one."""
-        return max(0.0, self.expires_at - time.monotonic())
+        if self.expires_at == math.inf:
+            return math.inf
+        now: float = _clock.now()
+        return max(0.0, self.expires_at - now)
+
+
+NO_DEADLINE = Deadline(None, None)

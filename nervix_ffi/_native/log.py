@@ -6,12 +6,14 @@ import json
 import logging
 import weakref
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.library import has_extension, lib
-from nervix_ffi._native.marshal import read_text
+from nervix_ffi._native.marshal import check, read_text
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.waker import Waiters
 from nervix_ffi._text import one_line
 
 if TYPE_CHECKING:
@@ -20,6 +22,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("nervix_ffi")
 
 MAX_NOTICES = 1000
+
+#: A record of ``nxx_session_records``.
+_Record = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -51,35 +56,71 @@ class Notice:
 
 
 class Log:
-    """A session's log. It has no thread: every call drains it, and so does its finalizer."""
+    """A session's log. Calls drain it, also while they wait, and so does its finalizer."""
 
     def __init__(self, session: CData) -> None:
         self._session = session
         self.notices: deque[Notice] = deque(maxlen=MAX_NOTICES)
         self.notices_dropped = 0
-        weakref.finalize(self, _drain, session)
+        #: The calls that wait for a notice.
+        self.waiters = Waiters()
+        #: Records that were taken but not logged, because a handler raised.
+        self._unlogged: list[_Record] = []
+        weakref.finalize(self, _log_rest, session, self._unlogged)
 
     def read(self) -> None:
         """Log the new records, and keep the notices among them."""
-        for notice in _drain(self._session):
-            self.notices_dropped += len(self.notices) == MAX_NOTICES
-            self.notices.append(notice)
+        if not (lib.nxx_session_has_records(self._session) or self._unlogged):
+            return
+        records = _take_records(self._session)
+        try:
+            self._keep([_read_notice(record) for record in records if record["notice"]])
+        finally:
+            _log_records(records, self._unlogged)
+
+    def watch(self, token: CData) -> bool:
+        """Read, then make the next record wake a token. Return False if one has arrived already."""
+        self.read()
+        check(lib.nxx_session_wait_for_records(self._session, token))
+        return lib.nxx_cancel_is_pending(token)
+
+    def _keep(self, notices: list[Notice]) -> None:
+        if notices:
+            self.notices_dropped += max(0, len(self.notices) + len(notices) - MAX_NOTICES)
+            self.notices.extend(notices)
+            self.waiters.wake()
 
 
-def _drain(session: CData) -> list[Notice]:
+def _take_records(session: CData) -> list[_Record]:
     out = Owner("nxx_text", lib.nxx_text_free)
-    if not lib.nxx_session_records(session, out.address):
-        return []
-    notices = []
-    for record in json.loads(read_text(out)):
-        level, message, millis = record["level"], record["message"], record["unix_millis"]
-        if record["notice"]:
-            error = record["error"] or {}
-            details = record["kind"], error.get("class"), error.get("kind"), error.get("node")
-            notices.append(Notice(level, message, *details, millis / 1000))
-            message = f"server notice: {message}"
-        _log_at(millis, getattr(logging, level.upper()), one_line(message))
-    return notices
+    return json.loads(read_text(out)) if lib.nxx_session_records(session, out.address) else []
+
+
+def _read_notice(record: _Record) -> Notice:
+    error = record["error"] or {}
+    details = record["kind"], error.get("class"), error.get("kind"), error.get("node")
+    return Notice(record["level"], record["message"], *details, record["unix_millis"] / 1000)
+
+
+def _log_records(records: list[_Record], unlogged: list[_Record]) -> None:
+    """Log ``unlogged``, then ``records``. If a handler raises, the rest stays in ``unlogged``."""
+    # A private queue, or a handler that makes a call would recurse once for every record.
+    queue = deque(records)
+    try:
+        with suppress(IndexError):
+            while True:
+                queue.appendleft(unlogged.pop())
+        while queue:
+            record = queue.popleft()
+            prefix = "server notice: " if record["notice"] else ""
+            level = getattr(logging, record["level"].upper())
+            _log_at(record["unix_millis"], level, one_line(prefix + record["message"]))
+    finally:
+        unlogged.extend(queue)
+
+
+def _log_rest(session: CData, unlogged: list[_Record]) -> None:
+    _log_records(_take_records(session), unlogged)
 
 
 def _log_at(unix_millis: int, level: int, message: str) -> None:

@@ -1,36 +1,37 @@
-"""Blocking calls. They wait in slices, between which Python runs its signal handlers."""
+"""Waits that block a thread. ``aio/_wait.py`` has the same functions for asyncio."""
 
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from nervix_ffi._adapter import calls
-from nervix_ffi._native.handle import SLICES, Call, Handle
-from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import check
-from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.call import Call, Pause
+from nervix_ffi._native.library import library
+from nervix_ffi._native.waker import Waiters, Waker
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
     from nervix_ffi._native.deadline import Deadline
+    from nervix_ffi._native.handle import Handle
 
-SLICE_MS = 50
-NO_DEADLINE_MS = 2**64 - 1
+__all__ = ["follow_log", "pause", "wait"]
+
+#: Bounds the descriptors that a burst of concurrent calls leaves open.
+MAX_IDLE_CALLS = 16
+
+#: Reusing calls saves creating a native token and a waker for each.
+_idle_calls: list[Call] = []
 
 
-def milliseconds(seconds: float) -> int:
-    """Convert a timeout for the bundled library's tokens."""
-    return NO_DEADLINE_MS if seconds > 1e9 else math.ceil(seconds * 1000)
-
-
-def _token(deadline: Deadline) -> CData:
-    if not SLICES:
-        return calls.new_token(deadline)
-    out = Owner("nx_cancel", lib.nx_cancel_free)
-    check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(deadline.remaining()), out.address))
-    return out.pointer
+def _take_call() -> Call:
+    try:
+        while (call := _idle_calls.pop()).waker.pid != os.getpid():
+            pass
+    except IndexError:
+        return Call(Waker())
+    return call
 
 
 def wait(
@@ -40,25 +41,63 @@ def wait(
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
-    """Call a blocking function of the library.
+    """Call a blocking function of the library, and forward the session's log meanwhile.
 
     Args:
         handle: The object to pass as the first argument, if any. Closing it ends the call.
         function: The C function.
         deadline: The deadline and the cancel token.
         *arguments: The other arguments, with TOKEN in place of the native token.
-        between: Called after each slice while the call is pending. Another library has no slices.
+        between: Called before each sleep, so also after each wake-up that leaves the call pending.
+            Another library never calls it.
     """
-    call = Call(handle, function, deadline, arguments, _token(deadline))
+    call = _take_call()
     try:
-        if not SLICES:
-            calls.run(call.poll, call.stop, deadline)
-            return
+        call.start(handle, function, deadline, arguments)
         while not call.poll():
             if between is not None:
                 between()
+            call.waker.sleep(call.remaining())
     except BaseException:
-        call.abandon()
+        try:
+            call.abandon()
+        finally:
+            call.end()
         raise
+    if call.reset() and len(_idle_calls) < MAX_IDLE_CALLS:
+        _idle_calls.append(call)
+
+
+def pause(
+    handle: Handle | None,
+    deadline: Deadline,
+    seconds: float = math.inf,
+    *,
+    until: Callable[[], object] | None = None,
+    waiters: Waiters | None = None,
+) -> None:
+    """Wait outside the library, and forward the session's log meanwhile.
+
+    Args:
+        handle: An object whose closing ends the wait.
+        deadline: Ends the wait, without raising.
+        seconds: The longest time to wait.
+        until: Ends the wait when it returns true. It is called after each wake-up.
+        waiters: What is woken when the result of ``until`` may have changed, besides the arrival
+            of a notice.
+    """
+    state = Pause(Waker())
+    try:
+        state.start(handle, deadline, seconds, until, waiters)
+        while not state.poll():
+            state.waker.sleep(state.remaining())
     finally:
-        call.end()
+        state.end()
+
+
+def follow_log(handle: Handle) -> None:
+    """Do nothing. Between blocking calls, no thread is there to forward a session's log."""
+
+
+if not library().bundled:
+    from nervix_ffi._adapter.calls import wait

@@ -96,7 +96,7 @@ class Execution:
         """
         report = None
         if progress is not None:
-            # It runs between slices of the native wait, where nothing can be awaited.
+            # It runs inside the native wait, where nothing can be awaited.
             check_callback(progress, "progress")
             require("nxx_session_progress", "progress=")
             report = partial(self._report, progress)

@@ -40,9 +40,8 @@ from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, SchemaCache, read_event
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress
 from nervix_ffi._results.snapshot import Snapshot, keywords_for, parse_kind
-from nervix_ffi._runtime.concurrency import sleep
 from nervix_ffi._runtime.settings import Settings, read_settings
-from nervix_ffi._runtime.wait import wait
+from nervix_ffi._runtime.wait import follow_log, pause, wait
 from nervix_ffi._sync.clock import Clock, ClockReading, read_clock
 from nervix_ffi._sync.consumer import Consumer
 from nervix_ffi._sync.execution import Execution
@@ -67,8 +66,6 @@ if TYPE_CHECKING:
     import pyarrow
 
     from nervix_ffi._ffi import CData
-
-NOTICE_POLL_INTERVAL_S = 0.02
 
 #: How often a paged read starts over because its source changed.
 MAX_RESTARTS = 10
@@ -172,6 +169,7 @@ class Session:
 
     def __init__(self, pointer: CData, settings: Settings) -> None:
         self._handle = Handle("session", pointer, open_log(pointer))
+        follow_log(self._handle)
         self._settings = settings
         self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
         self._last_status: dict[str, Any] = {"counts": {}}
@@ -270,7 +268,7 @@ class Session:
             if self.closed:
                 raise ClosedError("the session was closed")
             deadline.check("no notice arrived")
-            sleep(min(NOTICE_POLL_INTERVAL_S, deadline.remaining()))
+            pause(self._handle, deadline, until=lambda: self._notices)
         return notice
 
     def _pop_notice(self) -> Notice | None:

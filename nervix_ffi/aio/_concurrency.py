@@ -18,8 +18,10 @@ from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.rows import snapshot
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
+from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._native.waker import Waiters
 from nervix_ffi._runtime import concurrency as blocking
+from nervix_ffi.aio._wait import pause
 
 __all__ = [
     "BatchReader",
@@ -147,7 +149,10 @@ class BatchReader:
         """Return the next batch and the number of its first row, or None at the end."""
         deadline.check("the load did not finish")
         reading = self._reading = asyncio.create_task(self._catch_exit(self._read))
-        while not (await asyncio.wait([reading], timeout=POLL_INTERVAL_S))[0]:
+        waiters = Waiters()
+        reading.add_done_callback(lambda _: waiters.wake())
+        await pause(None, deadline, until=reading.done, waiters=waiters)
+        if not reading.done():
             deadline.check("the load did not finish")
         item: tuple[int, Batch] | None = reading.result()
         if item is None and self._exit is not None:

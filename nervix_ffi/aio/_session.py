@@ -42,7 +42,6 @@ from nervix_ffi._results.snapshot import Snapshot, keywords_for, parse_kind
 from nervix_ffi._runtime.settings import Settings, read_settings
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._clock import Clock, ClockReading, read_clock
-from nervix_ffi.aio._concurrency import sleep
 from nervix_ffi.aio._consumer import Consumer
 from nervix_ffi.aio._execution import Execution
 from nervix_ffi.aio._producer import Producer
@@ -50,7 +49,7 @@ from nervix_ffi.aio._script import Plan, run_statements
 from nervix_ffi.aio._stream import Source
 from nervix_ffi.aio._subscription import Subscription
 from nervix_ffi.aio._transaction import Transaction
-from nervix_ffi.aio._wait import opens, wait
+from nervix_ffi.aio._wait import follow_log, opens, pause, wait
 from nervix_ffi.enums import CompletionStatus, OpenRefusal
 from nervix_ffi.errors import (
     ClosedError,
@@ -66,8 +65,6 @@ if TYPE_CHECKING:
     import pyarrow
 
     from nervix_ffi._ffi import CData
-
-NOTICE_POLL_INTERVAL_S = 0.02
 
 #: How often a paged read starts over because its source changed.
 MAX_RESTARTS = 10
@@ -172,6 +169,7 @@ class Session:
 
     def __init__(self, pointer: CData, settings: Settings) -> None:
         self._handle = Handle("session", pointer, open_log(pointer))
+        follow_log(self._handle)
         self._settings = settings
         self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
         self._last_status: dict[str, Any] = {"counts": {}}
@@ -270,7 +268,7 @@ class Session:
             if self.closed:
                 raise ClosedError("the session was closed")
             deadline.check("no notice arrived")
-            await sleep(min(NOTICE_POLL_INTERVAL_S, deadline.remaining()))
+            await pause(self._handle, deadline, until=lambda: self._notices)
         return notice
 
     def _pop_notice(self) -> Notice | None:

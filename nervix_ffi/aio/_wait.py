@@ -3,102 +3,108 @@
 from __future__ import annotations
 
 import asyncio
-import select
+import math
+import os
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
-from functools import wraps
+from contextvars import Context, copy_context
+from functools import partial, wraps
 from itertools import count
 from threading import Thread
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, finalize, ref
 
-from nervix_ffi._native.handle import Call, Handle
-from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import check, require
-from nervix_ffi._native.owner import Owner
-from nervix_ffi._runtime.wait import SLICE_MS, milliseconds
+from nervix_ffi._native.call import Call, Pause, Wait
+from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
+from nervix_ffi._native.marshal import require
+from nervix_ffi._native.waker import Waiters, Waker
+from nervix_ffi._runtime.wait import MAX_IDLE_CALLS
+from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
     from types import TracebackType
 
     from nervix_ffi._ffi import CData
-    from nervix_ffi._native.deadline import Deadline
+    from nervix_ffi._native.handle import Handle
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: How often a pending call drains the session's log.
-LOG_INTERVAL_S = 1.0
-
-#: How often a watcher thread checks whether its loop was closed.
-LOOP_POLL_INTERVAL_S = 0.5
-
-#: How many ready calls are fetched from the library at once.
-MAX_WOKEN = 64
+#: The key that ends a watcher thread.
+_LOOP_CLOSED = 0
 
 
-class _Waker:
-    """Wakes the tasks of one event loop when their calls can be resumed."""
+class _Dispatcher:
+    """Runs a callback on one event loop for each wake-up."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        require("nxx_waker_", "asyncio")
-        descriptor, out = ffi.new("int32_t *"), Owner("nxx_waker", lib.nxx_waker_free)
-        check(lib.nxx_waker_new(descriptor, out.address))
-        self._pointer = out.pointer
-        self._keys, self._ready_keys = count(1), ffi.new("uint64_t[]", MAX_WOKEN)
-        self._waiters: dict[int, asyncio.Future[None]] = {}
+        require("nxx_cancel_with_waker", "asyncio")
+        self.waker = Waker()
+        self.keys = count(_LOOP_CLOSED + 1)
+        #: They must not raise, so they only schedule the work.
+        self.callbacks: dict[int, Callable[[], object]] = {}
+        self.idle_calls: list[Call] = []
         try:
-            loop.add_reader(descriptor[0], lambda: self._wake(self._take_keys()))
+            loop.add_reader(self.waker.descriptors()[0], lambda: self._dispatch(self.waker.take()))
         except NotImplementedError:  # The default loop on Windows cannot watch a descriptor.
-            Thread(target=self._watch, args=(descriptor[0], ref(loop)), daemon=True).start()
+            self._start_watcher(loop)
 
-    def token(self, deadline: Deadline) -> tuple[int, CData]:
-        """Return the key and the token for a new call."""
-        key, out = next(self._keys), Owner("nx_cancel", lib.nx_cancel_free)
-        check(
-            lib.nxx_cancel_woken_by(
-                self._pointer, key, milliseconds(deadline.remaining()), out.address
-            )
-        )
-        return key, out.pointer
-
-    def _take_keys(self) -> list[int]:
-        taken = lib.nxx_waker_take(self._pointer, self._ready_keys, MAX_WOKEN)
-        return [self._ready_keys[index] for index in range(taken)]
-
-    def _wake(self, keys: list[int]) -> None:
+    def _dispatch(self, keys: list[int]) -> None:
         for key in keys:
-            _resolve(self._waiters.get(key))
+            if (callback := self.callbacks.get(key)) is not None:
+                callback()
 
-    def _watch(self, descriptor: int, loop_ref: ref[asyncio.AbstractEventLoop]) -> None:
-        """Forward wake-ups from a thread, until the loop is closed or collected."""
+    def _start_watcher(self, loop: asyncio.AbstractEventLoop) -> None:
+        # Loops have no hook for closing, but they drop their timers then.
+        never_called = partial(int)
+        loop.call_later(math.inf, never_called, context=Context())
+        finalize(never_called, self.waker.wake, _LOOP_CLOSED).atexit = False
+        Thread(target=self._watch, args=[ref(loop)], name="nervix-waker", daemon=True).start()
+
+    def _watch(self, loop_ref: ref[asyncio.AbstractEventLoop]) -> None:
         with suppress(RuntimeError):  # The loop can be closed at any point.
-            while True:
-                select.select([descriptor], [], [], LOOP_POLL_INTERVAL_S)
-                if (loop := loop_ref()) is None or loop.is_closed():
-                    return
-                if keys := self._take_keys():
-                    loop.call_soon_threadsafe(self._wake, keys)
+            while _LOOP_CLOSED not in (keys := self.waker.take(math.inf)):
+                if (loop := loop_ref()) is not None:
+                    loop.call_soon_threadsafe(self._dispatch, keys)
                 del loop
 
-    async def sleep(self, key: int, seconds: float) -> None:
-        """Wait until the call can be resumed, for at most ``seconds``."""
+    async def suspend(self, state: Wait) -> None:
+        """Suspend the task until its wait is woken or runs out of time."""
         loop = asyncio.get_running_loop()
-        self._waiters[key] = future = loop.create_future()
-        timer = loop.call_later(seconds, _resolve, future)
+        future = loop.create_future()
+        resume = partial(_resolve, future)
+        seconds = state.remaining()
+        # A loop may fire a timer early by its clock's resolution.
+        timer = None if seconds == math.inf else loop.call_later(seconds + 0.001, resume)
         try:
+            self.callbacks[state.key] = resume
             await future
         finally:
-            timer.cancel()
-            del self._waiters[key]
+            self.callbacks.pop(state.key, None)
+            if timer is not None:
+                timer.cancel()
+
+    def on_wake(self, key: int, callback: Callable[[], object], context: Context) -> None:
+        """Run a callback after each wake-up of ``key``, until it is removed from ``callbacks``."""
+        self.callbacks[key] = lambda: asyncio.get_running_loop().call_soon(
+            callback, context=context
+        )
 
 
-def _resolve(future: asyncio.Future[None] | None) -> None:
-    if future is not None and not future.done():
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
         future.set_result(None)
 
 
-_WAKERS: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waker] = WeakKeyDictionary()
+_dispatchers: WeakKeyDictionary[asyncio.AbstractEventLoop, _Dispatcher] = WeakKeyDictionary()
+
+
+def _running_dispatcher() -> _Dispatcher:
+    loop = asyncio.get_running_loop()
+    dispatcher = _dispatchers.get(loop)
+    if dispatcher is None or dispatcher.waker.pid != os.getpid():
+        dispatcher = _dispatchers[loop] = _Dispatcher(loop)
+    return dispatcher
 
 
 async def wait(
@@ -109,21 +115,108 @@ async def wait(
     between: Callable[[], object] | None = None,
 ) -> None:
     """Await a call: see ``nervix_ffi._runtime.wait.wait``. Cancelling the task cancels the call."""
-    loop = asyncio.get_running_loop()
-    waker = _WAKERS.get(loop) or _WAKERS.setdefault(loop, _Waker(loop))
-    key, token = waker.token(deadline)
-    call = Call(handle, function, deadline, arguments, token)
-    max_sleep_s = LOG_INTERVAL_S if between is None else SLICE_MS / 1000
+    dispatcher = _running_dispatcher()
+    idle_calls = dispatcher.idle_calls
+    call = idle_calls.pop() if idle_calls else Call(dispatcher.waker, next(dispatcher.keys))
     try:
+        call.start(handle, function, deadline, arguments)
         while not call.poll():
-            await waker.sleep(key, min(max_sleep_s, deadline.remaining() + 0.001))
             if between is not None:
                 between()
+            await dispatcher.suspend(call)
     except BaseException:
-        call.abandon()
+        try:
+            call.abandon()
+        finally:
+            call.end()
         raise
+    if call.reset() and len(idle_calls) < MAX_IDLE_CALLS:
+        idle_calls.append(call)
+
+
+async def pause(
+    handle: Handle | None,
+    deadline: Deadline,
+    seconds: float = math.inf,
+    *,
+    until: Callable[[], object] | None = None,
+    waiters: Waiters | None = None,
+) -> None:
+    """Wait outside the library: see ``nervix_ffi._runtime.wait.pause``."""
+    dispatcher = _running_dispatcher()
+    state = Pause(dispatcher.waker, next(dispatcher.keys))
+    try:
+        state.start(handle, deadline, seconds, until, waiters)
+        while not state.poll():
+            await dispatcher.suspend(state)
     finally:
-        call.end()
+        state.end()
+
+
+def follow_log(handle: Handle) -> None:
+    """Forward a session's log from the running loop, also while no call waits."""
+    if handle.log is None:
+        return
+    dispatcher = _running_dispatcher()
+    key = next(dispatcher.keys)
+    token = dispatcher.waker.new_token(key)
+    # A strong reference would keep the session connected.
+    log_ref = ref(handle.log, lambda _: dispatcher.callbacks.pop(key, None))
+
+    def read() -> None:
+        is_watching = False
+        try:
+            is_watching = (log := log_ref()) is None or log.watch(token)
+        except Error:  # After a fork.
+            is_watching = True
+        finally:
+            if not is_watching:
+                dispatcher.waker.wake(key)
+
+    dispatcher.on_wake(key, read, Context())
+    dispatcher.waker.wake(key)
+
+
+class Watch:
+    """A call that waits without a task. See ``watch``."""
+
+    def __init__(self, on_done: Callable[[Error | None], object]) -> None:
+        self._dispatcher = _running_dispatcher()
+        self._call = Call(self._dispatcher.waker, next(self._dispatcher.keys))
+        self._on_done = on_done
+
+    def cancel(self) -> None:
+        """Cancel the call, without running the callback. Call it on the loop or after its end."""
+        self._dispatcher.callbacks.pop(self._call.key, None)
+        self._call.end()
+
+    def _resume(self) -> None:
+        if self._call.key not in self._dispatcher.callbacks:
+            return
+        failure = None
+        try:
+            if not self._call.poll():
+                if self._call.remaining() == 0:  # The handle was closed before the call joined it.
+                    self._call.wake()
+                return
+        except Error as error:
+            failure = error
+        self.cancel()
+        self._on_done(failure)
+
+
+def watch(
+    handle: Handle,
+    function: Callable[..., CData],
+    *arguments: object,
+    on_done: Callable[[Error | None], object],
+) -> Watch:
+    """Make a call without a task. ``on_done`` runs later on the loop, in the caller's context."""
+    pending = Watch(on_done)
+    pending._call.start(handle, function, NO_DEADLINE, arguments)
+    pending._dispatcher.on_wake(pending._call.key, pending._resume, copy_context())
+    pending._call.wake()
+    return pending
 
 
 class Opening(Coroutine[Any, Any, T]):

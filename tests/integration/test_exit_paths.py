@@ -18,7 +18,7 @@ from operator import methodcaller
 import pytest
 
 import nervix_ffi
-from nervix_ffi._native.handle import Call
+from nervix_ffi._native.call import Call
 from nervix_ffi.errors import InterruptedReadError
 from tests.support import (
     DOMAIN,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Generic, TypeVar
@@ -85,6 +86,14 @@ def publish(node: LoopbackNode, *ids: int, relay: str = "readings") -> None:
 def wait(node: LoopbackNode, **conditions: Any) -> dict[str, Any]:
     """Block until the node's counters meet all conditions."""
     return node.control("wait", timeout_ms=int(TIMEOUT_S * 1000), **conditions)
+
+
+def eventually(condition: Callable[[], object]) -> None:
+    """Block until a condition holds that nothing announces."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(0.002)
 
 
 def wait_for_restore(

@@ -29,7 +29,7 @@ MODULES = (
 #: Substitutions, applied in order.
 CHANGES = (
     (r"@opens\n *", ""),
-    (r"import opens, wait\b", "import wait"),
+    (r"(\._wait import .*)opens, ", r"\1"),
     (r" *if .*:\n( +)await asyncio\.sleep\(0\).*\n(\1.*\n)*", ""),
     (r" *await asyncio\.sleep\(0\).*\n", ""),
     (r"nervix_ffi\.aio\._(wait|concurrency)\b", r"nervix_ffi._runtime.\1"),

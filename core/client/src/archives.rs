@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -41,10 +41,11 @@ pub(crate) struct ArchiveTimeouts {
 }
 
 /// The local file and the progress of one command's transfer.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Transfer {
     done: AtomicU64,
     total: AtomicU64,
+    on_progress: OnceLock<Box<dyn Fn() + Send + Sync>>,
     local_file: Mutex<LocalFile>,
 }
 
@@ -116,6 +117,16 @@ impl Archives {
         }
     }
 
+    /// Calls `on_progress` whenever a command has transferred another thousandth of its archive.
+    pub(crate) fn observe(
+        &mut self,
+        execution: ExecutionId,
+        on_progress: impl Fn() + Send + Sync + 'static,
+    ) {
+        let transfer = self.transfers.entry(execution).or_default();
+        transfer.on_progress.get_or_init(|| Box::new(on_progress));
+    }
+
     pub(crate) fn finish(&mut self, conn: ConnId) {
         self.steps.remove(&conn);
     }
@@ -155,10 +166,21 @@ impl Transfer {
     fn reset_progress(&self, total: u64) {
         self.done.store(0, Ordering::Relaxed);
         self.total.store(total, Ordering::Relaxed);
+        self.report_progress();
     }
 
     fn add_progress(&self, bytes: usize) {
-        self.done.fetch_add(bytes as u64, Ordering::Relaxed);
+        let step = self.total.load(Ordering::Relaxed) / 1000;
+        let before = self.done.fetch_add(bytes as u64, Ordering::Relaxed);
+        if step == 0 || before.checked_div(step) != self.transferred_bytes().checked_div(step) {
+            self.report_progress();
+        }
+    }
+
+    fn report_progress(&self) {
+        if let Some(on_progress) = self.on_progress.get() {
+            on_progress();
+        }
     }
 
     fn transferred_bytes(&self) -> u64 {

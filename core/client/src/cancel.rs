@@ -31,13 +31,12 @@ struct Shared {
     deadline: Option<Instant>,
     generation: u64,
     waiters: Mutex<Vec<Arc<dyn Waiter>>>,
-    /// How long a call blocks before returning `Pending`.
-    slice: Option<Duration>,
+    /// With one, a call returns `Pending` instead of blocking.
     call_waker: Option<CallWaker>,
     suspended: Mutex<Suspended>,
 }
 
-/// Notifies an event loop that one of its calls can be resumed.
+/// Notifies the host that one of its calls can be resumed.
 #[derive(Debug, Clone)]
 pub(crate) struct CallWaker {
     waker: Waker,
@@ -48,9 +47,14 @@ impl CallWaker {
     pub(crate) fn wake(&self) {
         self.waker.wake(self.key);
     }
+
+    /// Identifies the thread or event loop that waits for the call.
+    pub(crate) fn host(&self) -> usize {
+        self.waker.identity()
+    }
 }
 
-/// The state of a call between two slices.
+/// The state of a call until it is resumed.
 #[derive(Default)]
 struct Suspended {
     is_pending: bool,
@@ -68,31 +72,23 @@ impl Default for Cancel {
 impl Cancel {
     /// Creates a token without a deadline.
     pub fn new() -> Self {
-        Self::with(None, None, None)
+        Self::with(None, None)
     }
 
     /// Creates a token that expires `after` from now. With zero, it has already expired.
     pub fn with_deadline(after: Duration) -> Self {
         // A deadline that overflows `Instant` is treated as none.
-        Self::with(Instant::now().checked_add(after), None, None)
+        Self::with(Instant::now().checked_add(after), None)
     }
 
-    /// Creates a token whose calls return a `Pending` error after each `slice`, so that the host
-    /// can run signal handlers. Repeating a call with the same token resumes it.
-    pub fn with_time_slice(slice: Duration, deadline: Option<Duration>) -> Self {
-        let deadline = deadline.and_then(|after| Instant::now().checked_add(after));
-        Self::with(deadline, Some(slice), None)
-    }
-
-    /// Creates a token whose calls never block. `waker` reports `key` when a call is ready to be
-    /// resumed, as with [`Cancel::with_time_slice`].
-    pub fn with_waker(waker: &Waker, key: u64, deadline: Option<Duration>) -> Self {
-        let deadline = deadline.and_then(|after| Instant::now().checked_add(after));
+    /// Creates a token whose calls return a `Pending` error instead of blocking. `waker` reports
+    /// `key` when the host should resume the call, by repeating it with the same token.
+    pub fn with_waker(waker: &Waker, key: u64) -> Self {
         let call_waker = CallWaker {
             waker: waker.clone(),
             key,
         };
-        Self::with(deadline, Some(Duration::ZERO), Some(call_waker))
+        Self::with(None, Some(call_waker))
     }
 
     pub(crate) fn call_waker(&self) -> Option<&CallWaker> {
@@ -104,11 +100,6 @@ impl Cancel {
         lock(&self.shared.suspended).is_pending
     }
 
-    /// Returns the end of a slice that starts now.
-    pub(crate) fn slice_deadline(&self) -> Option<Instant> {
-        Instant::now().checked_add(self.shared.slice?)
-    }
-
     /// Takes the state saved by `suspend`.
     pub(crate) fn resume<T: 'static>(&self) -> Option<T> {
         let mut suspended = lock(&self.shared.suspended);
@@ -117,10 +108,10 @@ impl Cancel {
         call.ok().map(|call| *call)
     }
 
-    pub(crate) fn suspend<T: Send + 'static>(&self, call: Option<T>) {
+    pub(crate) fn suspend<T: Send + 'static>(&self, call: T) {
         let mut suspended = lock(&self.shared.suspended);
         suspended.is_pending = true;
-        suspended.call = call.map(|call| Box::new(call) as Box<dyn Any + Send>);
+        suspended.call = Some(Box::new(call));
     }
 
     pub(crate) fn take_partial_state<T: 'static>(&self) -> Option<T> {
@@ -132,18 +123,17 @@ impl Cancel {
         lock(&self.shared.suspended).partial_state = Some(Box::new(session));
     }
 
-    fn with(
-        deadline: Option<Instant>,
-        slice: Option<Duration>,
-        call_waker: Option<CallWaker>,
-    ) -> Self {
+    fn with(deadline: Option<Instant>, call_waker: Option<CallWaker>) -> Self {
+        // A call on an inherited waker must fail, because nothing would wake it.
+        let generation = call_waker
+            .as_ref()
+            .map_or_else(fork::generation, |call_waker| call_waker.waker.generation());
         let state = AtomicU8::new(LIVE);
         let shared = Shared {
             state,
             deadline,
-            generation: fork::generation(),
+            generation,
             waiters: Mutex::new(Vec::new()),
-            slice,
             call_waker,
             suspended: Mutex::default(),
         };
@@ -154,13 +144,18 @@ impl Cancel {
 
     /// Cancels all current and future calls. Has no effect after the deadline.
     pub fn trigger(&self) {
+        self.stop(CANCELLED);
+    }
+
+    /// Ends all current and future calls as a deadline does. Has no effect after a trigger.
+    pub fn expire(&self) {
+        self.stop(DEADLINE);
+    }
+
+    fn stop(&self, reason: u8) {
         if self.stop_reason().is_none() {
-            let _ = self.shared.state.compare_exchange(
-                LIVE,
-                CANCELLED,
-                Ordering::SeqCst,
-                Ordering::SeqCst,
-            );
+            let state = &self.shared.state;
+            let _ = state.compare_exchange(LIVE, reason, Ordering::SeqCst, Ordering::SeqCst);
         }
         if self.is_stale() {
             return;
@@ -247,9 +242,12 @@ mod tests {
         assert_eq!(triggered.stop_reason(), None);
         triggered.trigger();
         assert_eq!(triggered.clone().stop_reason(), Some(Stop::Cancelled));
-        let expired = Cancel::with_deadline(Duration::ZERO);
-        expired.trigger();
-        assert_eq!(expired.stop_reason(), Some(Stop::Deadline));
+        let expired_by_host = Cancel::new();
+        expired_by_host.expire();
+        for expired in [Cancel::with_deadline(Duration::ZERO), expired_by_host] {
+            expired.trigger();
+            assert_eq!(expired.stop_reason(), Some(Stop::Deadline));
+        }
         assert_eq!(
             Cancel::with_deadline(Duration::from_millis(u64::MAX)).stop_reason(),
             None

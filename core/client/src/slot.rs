@@ -1,7 +1,6 @@
 //! A one-shot result that a host thread can block on.
 
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Instant;
 
 use nervix_engine::Stop;
 
@@ -17,7 +16,7 @@ pub(crate) struct Slot<T> {
 #[derive(Debug)]
 struct State<T> {
     result: Option<T>,
-    /// The event loop to notify when the result arrives.
+    /// Set while a non-blocking call waits for the result.
     call_waker: Option<CallWaker>,
 }
 
@@ -25,8 +24,8 @@ struct State<T> {
 pub(crate) enum WaitResult<T> {
     Result(T),
     Stopped(Stop),
-    /// The token's slice elapsed, and the host must resume the call.
-    SliceElapsed,
+    /// The token has a waker, and the host must resume the call.
+    Pending,
 }
 
 impl<T> Default for Slot<T> {
@@ -47,10 +46,15 @@ impl<T: Send + 'static> Slot<T> {
         state.result = Some(result);
         let call_waker = state.call_waker.take();
         drop(state);
-        self.changed.notify_one();
-        if let Some(call_waker) = call_waker {
-            call_waker.wake();
+        match call_waker {
+            Some(call_waker) => call_waker.wake(),
+            None => self.changed.notify_one(),
         }
+    }
+
+    /// Returns the waker of the non-blocking call that waits for the result.
+    pub(crate) fn call_waker(&self) -> Option<CallWaker> {
+        lock(&self.state).call_waker.clone()
     }
 
     pub(crate) fn take(&self) -> Option<T> {
@@ -58,24 +62,24 @@ impl<T: Send + 'static> Slot<T> {
     }
 
     pub(crate) fn wait(self: &Arc<Self>, cancel: Option<&Cancel>) -> WaitResult<T> {
-        let _registration =
-            cancel.map(|cancel| cancel.register(Arc::clone(self) as Arc<dyn Waiter>));
-        let slice = cancel.and_then(Cancel::slice_deadline);
-        let until = [slice, cancel.and_then(Cancel::deadline)];
-        let until = until.into_iter().flatten().min();
+        let call_waker = cancel.and_then(Cancel::call_waker);
+        let _registration = cancel
+            .filter(|_| call_waker.is_none())
+            .map(|cancel| cancel.register(Arc::clone(self) as Arc<dyn Waiter>));
         let mut state = lock(&self.state);
         loop {
             if let Some(result) = state.result.take() {
                 return WaitResult::Result(result);
             }
             if let Some(stop) = cancel.and_then(Cancel::stop_reason) {
+                state.call_waker = None;
                 return WaitResult::Stopped(stop);
             }
-            if slice.is_some_and(|slice| slice <= Instant::now()) {
-                state.call_waker = cancel.and_then(Cancel::call_waker).cloned();
-                return WaitResult::SliceElapsed;
+            if let Some(call_waker) = call_waker {
+                state.call_waker = Some(call_waker.clone());
+                return WaitResult::Pending;
             }
-            state = locks::wait(&self.changed, state, until);
+            state = locks::wait(&self.changed, state, cancel.and_then(Cancel::deadline));
         }
     }
 }

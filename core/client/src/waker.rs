@@ -1,15 +1,18 @@
-//! Wakes an event loop through a descriptor that is readable while calls are ready to resume.
+//! Tells a host which of its non-blocking calls can be resumed.
 
-use std::io::{Read, Write};
-use std::sync::{Arc, Mutex};
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
 
 use nervix_engine::{Error, ErrorKind};
 
 use crate::fork;
-use crate::locks::lock;
+use crate::locks::{self, lock};
 use crate::platform::{descriptor, socket_pair, Socket};
 
-/// Notifies one event loop when its non-blocking calls can be resumed.
+/// A queue of the keys of calls that can be resumed. A host blocks in [`Waker::take`], or polls a
+/// descriptor. Clones share state. After a fork, an inherited waker does nothing.
 #[derive(Debug, Clone)]
 pub struct Waker {
     shared: Arc<Shared>,
@@ -18,77 +21,187 @@ pub struct Waker {
 #[derive(Debug)]
 struct Shared {
     generation: u64,
-    /// The keys of the ready calls.
-    keys: Mutex<Vec<u64>>,
-    /// A socket pair that holds one byte while `keys` is non-empty. Leaked after a fork.
-    socket: Option<(Socket, Socket)>,
+    /// Leaked after a fork, because the child may have closed the sockets and reused their numbers.
+    state: Option<Mutex<State>>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    keys: VecDeque<u64>,
+    /// The threads that are blocked in `take`.
+    sleepers: usize,
+    /// Created on demand. It is readable while `keys` is non-empty.
+    sockets: Option<Sockets>,
+}
+
+#[derive(Debug)]
+struct Sockets {
+    reader: Socket,
+    writer: Socket,
+}
+
+impl Sockets {
+    fn open() -> io::Result<Self> {
+        let (reader, writer) = socket_pair()?;
+        reader.set_nonblocking(true)?;
+        writer.set_nonblocking(true)?;
+        Ok(Self { reader, writer })
+    }
+
+    fn make_readable(&self) {
+        // A full socket is readable already.
+        let _ = (&self.writer).write(&[0]);
+    }
+
+    /// Also discards what the host wrote.
+    fn drain(&self) {
+        let _ = (&self.reader).read(&mut [0; 256]);
+    }
+}
+
+impl Default for Waker {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Waker {
-    pub fn new() -> Result<Self, Error> {
-        let open = || {
-            let (reader, writer) = socket_pair()?;
-            reader.set_nonblocking(true)?;
-            writer.set_nonblocking(true)?;
-            Ok((reader, writer))
-        };
-        let socket = open().map_err(|error: std::io::Error| {
-            let reason = format!("cannot create a socket to wake the event loop: {error}");
-            Error::new(ErrorKind::Connect, reason)
-        })?;
+    pub fn new() -> Self {
         let shared = Shared {
             generation: fork::generation(),
-            keys: Mutex::default(),
-            socket: Some(socket),
+            state: Some(Mutex::default()),
+            changed: Condvar::new(),
         };
-        Ok(Self {
+        Self {
             shared: Arc::new(shared),
-        })
+        }
     }
 
-    /// Returns the descriptor to poll for readability.
-    pub fn descriptor(&self) -> i32 {
-        let socket = self.shared.socket.as_ref();
-        socket.map_or(-1, |(reader, _)| descriptor(reader))
+    /// Returns the descriptor to poll for readability, and one that makes it readable.
+    pub fn descriptors(&self) -> Result<(i32, i32), Error> {
+        let reason = "the waker was created before the fork: create a new one in this process";
+        let state = self.state();
+        let mut state = lock(state.ok_or_else(|| Error::new(ErrorKind::Closed, reason))?);
+        let sockets = match state.sockets.take() {
+            Some(sockets) => sockets,
+            None => Sockets::open().map_err(|error| {
+                let reason = format!("cannot create a socket to wait on: {error}");
+                Error::new(ErrorKind::Connect, reason)
+            })?,
+        };
+        if !state.keys.is_empty() {
+            sockets.make_readable();
+        }
+        let sockets = state.sockets.insert(sockets);
+        Ok((descriptor(&sockets.reader), descriptor(&sockets.writer)))
     }
 
-    /// Takes up to `capacity` ready keys. The descriptor stays readable while more remain.
-    pub fn take(&self, capacity: usize) -> Vec<u64> {
-        let Some((reader, _)) = self.socket() else {
+    /// Takes up to `capacity` keys, waiting up to `timeout` for the first.
+    pub fn take(&self, capacity: usize, timeout: Duration) -> Vec<u64> {
+        let Some(state) = self.state() else {
             return Vec::new();
         };
-        let mut keys = lock(&self.shared.keys);
-        let count = capacity.min(keys.len());
-        let rest = keys.split_off(count);
-        let ready_keys = std::mem::replace(&mut *keys, rest);
-        if keys.is_empty() {
-            let _ = { reader }.read(&mut [0]);
+        let deadline = Instant::now().checked_add(timeout);
+        let mut state = lock(state);
+        while state.keys.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            state.sleepers = state.sleepers.saturating_add(1);
+            state = locks::wait(&self.shared.changed, state, deadline);
+            state.sleepers = state.sleepers.saturating_sub(1);
         }
-        ready_keys
+        let count = capacity.min(state.keys.len());
+        let keys = state.keys.drain(..count).collect();
+        if let Some(sockets) = state.sockets.as_ref().filter(|_| state.keys.is_empty()) {
+            sockets.drain();
+        }
+        keys
     }
 
-    pub(crate) fn wake(&self, key: u64) {
-        if let Some((_, writer)) = self.socket() {
-            let mut keys = lock(&self.shared.keys);
-            if keys.is_empty() {
-                let _ = { writer }.write(&[0]);
-            }
-            keys.push(key);
+    /// Queues `key`.
+    pub fn wake(&self, key: u64) {
+        let Some(state) = self.state() else { return };
+        let mut state = lock(state);
+        if state.keys.back() == Some(&key) {
+            return;
         }
+        if let Some(sockets) = state.sockets.as_ref().filter(|_| state.keys.is_empty()) {
+            sockets.make_readable();
+        }
+        state.keys.push_back(key);
+        let has_sleepers = state.sleepers > 0;
+        drop(state);
+        if has_sleepers {
+            self.shared.changed.notify_all();
+        }
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.shared.generation
+    }
+
+    /// Returns a number that only the clones of this waker share.
+    pub(crate) fn identity(&self) -> usize {
+        Arc::as_ptr(&self.shared).addr()
     }
 
     /// Returns `None` after a fork.
-    fn socket(&self) -> Option<(&Socket, &Socket)> {
-        let socket = self.shared.socket.as_ref();
-        let socket = socket.filter(|_| self.shared.generation == fork::generation());
-        socket.map(|(reader, writer)| (reader, writer))
+    fn state(&self) -> Option<&Mutex<State>> {
+        let state = self.shared.state.as_ref();
+        state.filter(|_| self.shared.generation == fork::generation())
     }
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
         if self.generation != fork::generation() {
-            std::mem::forget(self.socket.take());
+            std::mem::forget(self.state.take());
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn is_readable(waker: &Waker) -> bool {
+        let state = lock(waker.state().unwrap());
+        let sockets = state.sockets.as_ref().unwrap();
+        let is_readable = (&sockets.reader).read(&mut [0]).is_ok();
+        if is_readable {
+            sockets.make_readable();
+        }
+        is_readable
+    }
+
+    #[test]
+    fn take_blocks_until_woken() {
+        let waker = Waker::new();
+        assert!(waker.take(1, Duration::from_millis(1)).is_empty());
+        std::thread::scope(|scope| {
+            let taken = scope.spawn(|| waker.take(8, Duration::MAX));
+            while lock(waker.state().unwrap()).sleepers == 0 {
+                std::thread::yield_now();
+            }
+            waker.wake(7);
+            assert_eq!(taken.join().unwrap(), [7]);
+        });
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn descriptor_is_readable_while_keys_remain() {
+        let waker = Waker::new();
+        for key in [1, 2, 2] {
+            waker.wake(key);
+        }
+        waker.descriptors().unwrap();
+        for key in [1, 2] {
+            assert!(is_readable(&waker));
+            assert_eq!(waker.take(1, Duration::ZERO), [key]);
+        }
+        assert!(!is_readable(&waker));
+        waker.wake(3);
+        assert!(is_readable(&waker));
     }
 }

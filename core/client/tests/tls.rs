@@ -15,7 +15,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nervix_client::{Cancel, Options, Session};
+use nervix_client::{Cancel, Options, Session, Waker};
 use nervix_engine::{Disposition, Error, ErrorKind, Origin};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use server::{Behaviour, Server};
@@ -95,22 +95,24 @@ fn stalled_ca_file_does_not_block_caller() {
     let authority = authority();
     let server = start(&authority, &[b"h2"]);
     let (reader, _silent) = std::io::pipe().unwrap();
-    let error = connect(&server, &reader, &Cancel::with_deadline(SLICE)).unwrap_err();
+    let error = connect(&server, &reader, &Cancel::with_deadline(SHORT_WAIT)).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Deadline);
 
     // A resumed call must not reread the file.
     let (reader, mut writer) = std::io::pipe().unwrap();
-    let cancel = Cancel::with_time_slice(SLICE, None);
+    let waker = Waker::new();
+    let cancel = Cancel::with_waker(&waker, 1);
     let error = connect(&server, &reader, &cancel).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Pending);
     writer.write_all(authority.pem().as_bytes()).unwrap();
     drop(writer);
     while let Err(error) = connect(&server, &reader, &cancel) {
         assert_eq!(error.kind, ErrorKind::Pending, "{error}");
+        assert_eq!(waker.take(1, Duration::from_secs(60)), [1]);
     }
 }
 
-const SLICE: Duration = Duration::from_millis(20);
+const SHORT_WAIT: Duration = Duration::from_millis(20);
 
 fn connect(server: &Server, ca_file: &PipeReader, cancel: &Cancel) -> Result<Session, Error> {
     let options = Options {

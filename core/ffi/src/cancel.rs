@@ -1,4 +1,4 @@
-//! Cancel tokens (`nx_cancel`) and event loop wakers (`nxx_waker`).
+//! Cancel tokens (`nx_cancel`) and wakers (`nxx_waker`).
 
 use std::ptr::null_mut;
 use std::time::Duration;
@@ -7,10 +7,6 @@ use nervix_client::{Cancel, Waker};
 
 use crate::arguments::{export, export_free, fill, Out, OutBuffer};
 use crate::platform;
-
-fn deadline(millis: u64) -> Option<Duration> {
-    (millis != u64::MAX).then(|| Duration::from_millis(millis))
-}
 
 #[no_mangle]
 pub(crate) extern "C" fn nx_cancel_new() -> *mut Cancel {
@@ -27,39 +23,41 @@ export! {
         out.put_boxed(Cancel::with_deadline(Duration::from_millis(deadline_millis)))
     }
 
-    fn nxx_cancel_in_slices(
-        slice_millis: u64,
-        deadline_millis: u64,
-        out: Out<*mut Cancel>,
-    ) -> FfiResult {
+    fn nxx_waker_new(out: Out<*mut Waker>) -> FfiResult {
         platform::watch_forks();
-        let slice = Duration::from_millis(slice_millis);
-        out.put_boxed(Cancel::with_time_slice(slice, deadline(deadline_millis)))
+        out.put_boxed(Waker::new())
     }
 
-    fn nxx_waker_new(descriptor: Out<i32>, out: Out<*mut Waker>) -> FfiResult {
-        platform::watch_forks();
-        let waker = Waker::new()?;
-        descriptor.put(waker.descriptor())?;
-        out.put_boxed(waker)
+    fn nxx_waker_descriptors(waker: &Waker, readable: Out<i32>, writable: Out<i32>) -> FfiResult {
+        let (reader, writer) = waker.descriptors()?;
+        readable.put(reader)?;
+        writable.put(writer)
     }
 
-    fn nxx_waker_take(waker: &Waker, (keys, keys_capacity): OutBuffer<u64>) -> usize {
+    fn nxx_waker_take(
+        waker: &Waker,
+        wait_millis: u64,
+        (keys, keys_capacity): OutBuffer<u64>,
+    ) -> usize {
         let Ok(buffer) = keys.bytes() else {
             return 0;
         };
-        let ready_keys = waker.take(buffer.len() / size_of::<u64>());
+        let capacity = buffer.len() / size_of::<u64>();
+        let ready_keys = waker.take(capacity, Duration::from_millis(wait_millis));
         fill(buffer, ready_keys.iter().copied());
         ready_keys.len()
     }
 
-    fn nxx_cancel_woken_by(
-        waker: &Waker,
-        key: u64,
-        deadline_millis: u64,
-        out: Out<*mut Cancel>,
-    ) -> FfiResult {
-        out.put_boxed(Cancel::with_waker(waker, key, deadline(deadline_millis)))
+    fn nxx_waker_wake(waker: &Waker, key: u64) {
+        waker.wake(key)
+    }
+
+    fn nxx_cancel_with_waker(waker: &Waker, key: u64, out: Out<*mut Cancel>) -> FfiResult {
+        out.put_boxed(Cancel::with_waker(waker, key))
+    }
+
+    fn nxx_cancel_expire(cancel: &Cancel) {
+        cancel.expire()
     }
 
     fn nxx_cancel_is_pending(cancel: &Cancel) -> bool {

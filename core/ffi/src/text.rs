@@ -95,6 +95,14 @@ export! {
         out.put_boxed(TextObject::json(&Value::Array(domains.collect()))).is_ok()
     }
 
+    fn nxx_session_has_records(session: &Session) -> bool {
+        session.has_records()
+    }
+
+    fn nxx_session_wait_for_records(session: &Session, cancel: Option<Cancel>) -> FfiResult {
+        session.wait_for_records(cancel.as_ref())
+    }
+
     fn nxx_session_records(session: &Session, out: Out<*mut TextObject>) -> bool {
         let records = session.take_records();
         if records.is_empty() {

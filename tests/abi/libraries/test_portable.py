@@ -226,7 +226,8 @@ def test_session_reader_leaves_events_to_clock(nervix: Any, session: Any) -> Non
 
 
 def test_exception_detaches_clock(nervix: Any, session: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(nervix._adapter.sessions, "DETACH_TIMEOUT_S", TIMEOUT_S)
+    if not nervix.library().bundled:
+        monkeypatch.setattr(nervix._adapter.sessions, "DETACH_TIMEOUT_S", TIMEOUT_S)
     with suppress(KeyError), session.attach_clock() as clock:
         raise KeyError
     assert BackgroundCall(lambda: list(clock)).result() == []

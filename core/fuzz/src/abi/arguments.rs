@@ -365,7 +365,7 @@ impl Harness<'_> {
             let is_usable_token = |tracked: &&TrackedHandle| {
                 tracked.object == Object::Cancel
                     && (tracked.ends || !tracked.lent)
-                    && !tracked.slices
+                    && !tracked.resumable
             };
             let candidates: Vec<u64> = self
                 .tracked
@@ -377,7 +377,7 @@ impl Harness<'_> {
                 return Ok(*u.choose(&candidates)?);
             }
         }
-        let waits = function.name.contains("_next");
+        let waits = function.name.contains("_next") || function.name.contains("_wait");
         let millis = match self.randomize {
             _ if self.wait_budget.is_zero() => 0,
             true if waits => u.int_in_range(0..=2)?,
@@ -523,7 +523,7 @@ impl Harness<'_> {
             "rows" | "count" => self.one(u, &[0, 1, 2, 3])?,
             "batches" => self.one(u, &[4, 1, 0, 1024, 1025])?,
             "bytes" => self.one(u, &[1 << 20, 1 << 25, 1 << 18, 0])?,
-            "slice_millis" => self.one(u, &[0, 1])?,
+            "wait_millis" => self.one(u, &[0, 1])?,
             "deadline_millis" => self.one(u, &[0, 1, 2])?,
             "millis" => self.one(u, &[20, 1, 0])?,
             "page_size" => self.one(u, &[1, 10, 100, 101])?,

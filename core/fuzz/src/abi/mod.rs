@@ -129,7 +129,7 @@ struct TrackedHandle {
     /// A token that ends every wait soon.
     ends: bool,
     /// A token whose calls may return while still pending.
-    slices: bool,
+    resumable: bool,
     /// The rows of a builder.
     rows: u64,
     /// The address and a copy of each borrowed slice.
@@ -144,7 +144,7 @@ impl TrackedHandle {
             references: 1,
             lent: false,
             ends: false,
-            slices: false,
+            resumable: false,
             rows: 0,
             borrowed: Vec::new(),
         }
@@ -783,6 +783,7 @@ const NEVER: &[&str] = &[
     "nxx_outcome_state_part",
     "nxx_session_progress",
     "nxx_cancel_is_pending",
+    "nxx_session_wait_for_records",
     "nxx_event_dropped",
     "nxx_event_restoration",
     "nxx_clock_event_restoration",

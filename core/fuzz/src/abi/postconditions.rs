@@ -179,10 +179,7 @@ impl Harness<'_> {
                         ),
                         address => {
                             let tracked = self.take(object, address);
-                            tracked.slices = matches!(
-                                function.name,
-                                "nxx_cancel_in_slices" | "nxx_cancel_woken_by"
-                            );
+                            tracked.resumable = function.name == "nxx_cancel_with_waker";
                             tracked.rows = rows.unwrap_or(0);
                             tracked.ends = millis.is_some_and(|millis| millis <= 5);
                         }
