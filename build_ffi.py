@@ -72,7 +72,7 @@ def _source_text() -> str:
         lines += [f"#define {name} slot_{name}", f"{CGenerator().visit(pointer)};"]
     lines.append("static void **nervix_slot(const char *name) {")
     lines += [f'  if (strcmp(name, "{name}") == 0) return (void **)&{name};' for name in functions]
-    return "\n".join([*lines, "  return NULL;", "}"])
+    return "\n".join([*lines, "  return NULL;", "}", '#include "row_iterator.c"'])
 
 
 def uses_limited_api() -> bool:

@@ -1,4 +1,4 @@
-"""The error for pickling an object that only works in its own process."""
+"""The errors for pickling or copying an object that stands for a native one."""
 
 from __future__ import annotations
 
@@ -11,3 +11,12 @@ COPY_ROWS = "pass its rows instead, from to_arrow() or rows()"
 def refuse_pickling(label: str, advice: str = RECONNECT) -> NoReturn:
     """Raise the TypeError that explains what to pass to the other process."""
     raise TypeError(f"cannot pickle the {label}, which belongs to this process; {advice}")
+
+
+class Uncopyable:
+    """A base class that refuses ``copy.copy``, because two copies would close the same resource."""
+
+    __slots__ = ()
+
+    def __copy__(self) -> NoReturn:
+        raise TypeError(f"cannot copy a {type(self).__name__}; share the same object instead")

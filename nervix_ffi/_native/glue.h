@@ -39,8 +39,9 @@ struct nervix_arrow_table {
   struct ArrowArray *array;
 };
 
-/* The address of the function that creates the types in owner.c. */
+/* The addresses of the functions that create the types in owner.c and row_iterator.c. */
 void *nervix_owner_setup(void);
+void *nervix_rows_setup(void);
 
 /* The addresses of the functions in cells.c. */
 void *nervix_cells_pack(void);

@@ -25,8 +25,6 @@ from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipC
 from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
 
 if TYPE_CHECKING:
-    import pyarrow
-
     from nervix_ffi._ffi import CData
 
 
@@ -140,6 +138,11 @@ class SchemaCache:
 
     def __init__(self) -> None:
         self._last: tuple[CData, Schema] | None = None
+
+    @property
+    def latest(self) -> Schema | None:
+        """The schema that ``read`` returned last."""
+        return None if self._last is None else self._last[1]
 
     def read(self, function: Callable[..., CData], owner: CData) -> Schema:
         """Read the schema of a native event or batch with the accessor ``function``."""
@@ -258,26 +261,6 @@ class Rows(Event):
             offsets=lib.nx_batch_offsets,  # Never called: only lists have levels.
         )
         return read_column(cells, index, field, self._row_count(part))
-
-
-def join_events(events: list[CData]) -> tuple[CData, int]:
-    """Join the leading row events that fit one native batch. Return it and their number."""
-    out, joined = Owner("nx_batch", lib.nx_batch_release), ffi.new("size_t *")
-    check(lib.nxx_events_batch(ffi.new("nx_event *[]", events), len(events), joined, out.address))
-    return out.pointer, joined[0]
-
-
-def events_to_table(events: list[CData]) -> pyarrow.Table:
-    """Convert row events to a table, stopping before a change of schema."""
-    batches: list[pyarrow.RecordBatch] = []
-    while events:
-        native, joined = join_events(events)
-        batch = arrow.Exported(native).to_arrow()
-        if batches and not batch.schema.equals(batches[0].schema, check_metadata=True):
-            break
-        batches.append(batch)
-        events = events[joined:]
-    return arrow.import_pyarrow().Table.from_batches(batches)
 
 
 def read_event(event: CData, schemas: SchemaCache, schema: Schema | None = None) -> Event:

@@ -84,7 +84,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
         prefetch: bool,
         reopen: bool,
     ) -> None:
-        self._deliveries = Source("nx_delivery", lib.nx_delivery_release)
+        self._deliveries = Source[Delivery]("nx_delivery", lib.nx_delivery_release)
         self._auto_settle = settle == "auto"
         self._prefetch = prefetch
         self._stop = CancelToken()
@@ -110,9 +110,11 @@ class Consumer(Endpoint, Stream["Delivery"]):
 
     def __next__(self) -> Delivery:
         while not self._stop.triggered:
-            with suppress(InterruptedReadError, CancelledError):
+            try:  # Not `suppress`: Ctrl-C in its __exit__ would lose the delivery.
                 if (delivery := self._wait(Deadline(None, self._stop))) is not None:
                     return delivery
+            except (InterruptedReadError, CancelledError):
+                continue
         raise StopIteration
 
     def run(
@@ -194,7 +196,10 @@ class Consumer(Endpoint, Stream["Delivery"]):
                 handle = self._handle
                 try:
                     call = partial(wait, handle, lib.nx_consumer_next)
-                    return Delivery(self, self._deliveries.next(call, deadline))
+                    delivery = self._deliveries.next(call, deadline, partial(Delivery, self))
+                    if delivery is not None:
+                        delivery._unsettled = True  # An interrupted read discards its wrapper.
+                    return delivery
                 except ReopenRequiredError as error:
                     self._reopen_or_raise(handle, error, deadline)
         except ClosedError:
@@ -262,7 +267,6 @@ class Delivery(Table, RowContainer):
         self.branch_fingerprint: bytes | None = fingerprint[0] if fingerprint else None
         self.execution_now = int(lib.nx_delivery_execution_now(pointer))
         self._count = int(lib.nx_delivery_members(pointer))
-        self._unsettled = True
 
     def __reduce__(self) -> str:
         refuse_pickling("delivery", COPY_ROWS)

@@ -14,6 +14,7 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.contract import AckPolicy, Grant
 from nervix_ffi._runtime.concurrency import sleep
 from nervix_ffi._runtime.wait import wait
@@ -54,7 +55,7 @@ class _Reopener(NamedTuple):
     lock: threading.Lock
 
 
-class Endpoint:
+class Endpoint(Uncopyable):
     """A producer or a consumer.
 
     Attributes:

@@ -22,6 +22,7 @@ from nervix_ffi._native.library import ffi, has_extension, lib, library
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
     Statement,
@@ -153,7 +154,7 @@ def _connect(settings: Settings, deadline: Deadline) -> Session:
         del out  # Frees a session that opened just as the call was interrupted.
 
 
-class Session:
+class Session(Uncopyable):
     """A connection to a Nervix cluster, from ``connect`` (guide: "Connections and TLS").
 
     >>> with nervix_ffi.connect(node.uri, domain="shop") as session:
@@ -175,8 +176,8 @@ class Session:
         self._last_status: dict[str, Any] = {"counts": {}}
         #: The extra sessions that ``_prepare_for_domain`` opened.
         self._siblings: dict[str, Session] = {}
-        self._events = Source("nx_event", lib.nx_event_release)
-        self._clock_events = Source("nx_clock_event", lib.nx_clock_event_release)
+        self._events = Source[Event]("nx_event", lib.nx_event_release)
+        self._clock_events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
 
     def __enter__(self) -> Session:
         return self
@@ -694,7 +695,7 @@ class Session:
             The subscription. Its events no longer go to ``next_event``.
 
         Raises:
-            InvalidArgumentError: The command opened no subscription.
+            InvalidArgumentError: The command opened no subscription, or it already has an owner.
         """
         require("nxx_subscription_", "subscription()")
         opened = outcome.subscription
@@ -720,8 +721,11 @@ class Session:
             DeadlineError: No event arrived in time.
         """
         call = partial(wait, self._handle, lib.nx_session_next_event)
-        event = self._events.next(call, Deadline(timeout, cancel, MIN_WAIT_S))
-        return read_event(event, SchemaCache())  # The next event may be of another subscription.
+        # The next event may be of another subscription, so no schema is cached.
+        wrap = partial(read_event, schemas=SchemaCache())
+        event = self._events.next(call, Deadline(timeout, cancel, MIN_WAIT_S), wrap)
+        assert event is not None  # A session's events have no end.
+        return event
 
     # Clocks
 
@@ -792,9 +796,10 @@ class Session:
             DeadlineError: No event arrived in time.
         """
         call = partial(wait, self._handle, lib.nx_session_next_clock_event)
-        return read_clock_event(
-            self._clock_events.next(call, Deadline(timeout, cancel, MIN_WAIT_S))
-        )
+        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+        event = self._clock_events.next(call, deadline, read_clock_event)
+        assert event is not None  # A session's events have no end.
+        return event
 
     # Producers and consumers
 

@@ -3,34 +3,33 @@
 
 from __future__ import annotations
 
-import weakref
+import math
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
 from nervix_ffi._data.arrow import import_pyarrow, to_dataframe
-from nervix_ffi._data.batch import arrow_schema
+from nervix_ffi._data.batch import Batch, arrow_schema
 from nervix_ffi._data.model_reader import model_reader
 from nervix_ffi._data.models import Model
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
-from nervix_ffi._native.handle import Handle
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, encode
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.row_iterator import DecodedRows, iterate_rows
 from nervix_ffi._results.events import (
     Event,
+    Rows,
     SchemaCache,
     SubscriptionEnded,
-    events_to_table,
     read_event,
 )
 from nervix_ffi._runtime.concurrency import to_thread
-from nervix_ffi._runtime.event_queue import EventQueue
-from nervix_ffi._sync.stream import CallIterator, Source, Stream, bind_wait
+from nervix_ffi._sync.stream import Stream, bind_wait, call_atomically
 from nervix_ffi._text import printable_name
-from nervix_ffi.enums import EventKind
 from nervix_ffi.errors import (
     ClosedError,
     DeadlineError,
@@ -45,10 +44,12 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
 
-    from nervix_ffi._ffi import CData
 
-#: How often a waiting reader looks for rows that another reader received but left unread.
-RECHECK_INTERVAL_S = 1.0
+#: Small events are decoded together, which is much faster, up to this many rows.
+MAX_DECODED_ROWS = 1000
+
+#: How many rows are converted to Arrow without giving other threads a turn.
+MAX_BATCH_ROWS = 16_384
 
 
 class Subscription(Stream[Event]):
@@ -85,12 +86,11 @@ class Subscription(Stream[Event]):
             lib.nxx_session_subscription(session.pointer, data, len(data), generation, out.address)
         )
         self._pointer = out.pointer
-        self._source = Source("nx_event", lib.nx_event_release)
         self._schemas = SchemaCache()
-        self._queue = EventQueue(self._pointer, self._schemas)
+        #: The rows that were decoded last, after the arguments of ``rows`` that they are for.
+        self._decoded: tuple[Any, bool, DecodedRows] | None = None
         self._ended: SubscriptionEnded | None = None
-        self._close = weakref.finalize(self, lib.nxx_subscription_close, self._pointer)
-        self._close.atexit = False
+        self._closed = False
 
     def __repr__(self) -> str:
         return f"<Subscription {printable_name(self.name)} generation={self.generation}>"
@@ -106,9 +106,9 @@ class Subscription(Stream[Event]):
 
         Loops over it end normally. The server is notified once no transaction is open.
         """
-        self._close()
-        self._queue.clear()
-        self._source.missed.clear()
+        self._closed = True
+        lib.nxx_subscription_close(self._pointer)
+        self._decoded = None
 
     @overload
     def rows(self, *, datetimes: bool = False) -> Iterator[dict[str, Any]]: ...
@@ -133,8 +133,9 @@ class Subscription(Stream[Event]):
             SubscriptionEndedError: The server ended the subscription.
         """
         if model is not None:
-            model_reader(model, (self._queue.schema or self.schema).fields, True)
-        return CallIterator(partial(self._next_row, model, datetimes and model is None))
+            model_reader(model, (self._schemas.latest or self.schema).fields, True)
+        decode = partial(self._decode_rows, model, datetimes and model is None)
+        return iterate_rows(self._pointer, decode)
 
     def to_arrow(
         self,
@@ -207,18 +208,43 @@ class Subscription(Stream[Event]):
         result: polars.DataFrame = self._collect(polars.DataFrame, rows, timeout, cancel)
         return result
 
-    def _next_row(self, model: Any, datetimes: bool) -> Any:
-        while (row := self._queue.pop_row(model, datetimes)) is None:
-            if self._can_fetch() and self._queue.decode(model, datetimes):
-                continue
-            if (event := self._next(Deadline(None, None))) is None:
+    # Every read peeks, builds its result, and only then advances. Until it has advanced, an
+    # interruption loses nothing, and if another reader came first it starts again.
+
+    def _wait(self, deadline: Deadline) -> Event | None:
+        if deadline.cancel is not None:
+            deadline.check("no event was read")
+        while (event := self._poll()) is None:
+            if not self._wait_for(self._first_unread(), deadline):
                 self._raise_if_ended()
                 break
-            if lib.nx_event_kind_of(event) == EventKind.ROWS:
-                self._queue.put_back([event], lib.nx_event_row_count(event))
-            else:
-                self._read(event)
-        return row
+        return event
+
+    def _poll(self) -> Event | None:
+        """Return the next event if it has arrived."""
+        while (event := self._peek(position := self._first_unread())) is not None:
+            if self._advance(position, len(event) if isinstance(event, Rows) else 1):
+                break
+        return event
+
+    def _decode_rows(self, model: Any, datetimes: bool) -> DecodedRows | None:
+        """Wait for rows, and decode them from the first unread one. Return None at the end."""
+        while True:
+            position = self._first_unread()
+            cached = self._decoded
+            if cached and cached[:2] == (model, datetimes) and cached[2].has_row(position):
+                return cached[2]
+            if (batch := self._peek_rows(position, MAX_DECODED_ROWS)) is not None:
+                to_model = None if model is None else model_reader(model, batch.schema.fields, True)
+                decoded = DecodedRows(position, batch.rows(datetimes=datetimes), to_model)
+                self._decoded = (model, datetimes, decoded)
+                return decoded
+            event = self._peek(position)
+            if event is None and not self._wait_for(position, Deadline(None, None)):
+                self._raise_if_ended()
+                return None
+            if event is not None and not isinstance(event, Rows):
+                self._advance(position, 1)
 
     def _collect(
         self,
@@ -230,72 +256,88 @@ class Subscription(Stream[Event]):
         if rows is None and timeout is None:
             raise InvalidArgumentError("pass rows, timeout, or both, so that collecting can stop")
         import_pyarrow()
-        events: list[CData] = []
-        unread, deadline = 0, Deadline(timeout, cancel, MIN_WAIT_S)
-        try:
-            with suppress(DeadlineError):
-                while rows is None or unread < rows:
-                    if (event := self._next(deadline)) is None:
-                        if events:
-                            break
-                        self._raise_if_ended()
-                        raise ClosedError(self._closed_message)
-                    if lib.nx_event_kind_of(event) == EventKind.ROWS:
-                        events.append(event)
-                        unread += lib.nx_event_row_count(event)
-                    else:
-                        self._read(event)
-            if not events:
-                return convert(arrow_schema(self.schema).empty_table())
-            result = to_thread(lambda: convert(events_to_table(events)))
-            unread -= len(result)
-            return result
-        finally:
-            self._queue.put_back(events, unread)
-
-    def _wait(self, deadline: Deadline) -> Event | None:
-        if (event := self._next(deadline)) is None:
-            self._raise_if_ended()
-            return None
-        return self._read(event)
-
-    def _next(self, deadline: Deadline) -> CData | None:
+        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         while True:
-            event = self._queue.pop_event(fetch=self._can_fetch() and not deadline.expired)
-            if event is not None and not self._session.closed:
-                return event
-            call = bind_wait(self._session, lib.nxx_subscription_next, self._pointer)
-            is_last = deadline.remaining() <= RECHECK_INTERVAL_S
-            try:
-                step = deadline if is_last else Deadline(RECHECK_INTERVAL_S, deadline.cancel)
-                received: CData | None = self._source.next(call, step)
-            except DeadlineError:
-                if is_last:
-                    raise
-            else:
-                return received
+            start = self._first_unread()
+            batches, end = self._peek_batches(start, rows, deadline)
+            result = to_thread(partial(self._to_table, batches, convert))
+            if self._advance(start, end - start):
+                return result
+            if deadline.remaining() == 0:
+                return self._to_table([], convert)
 
-    def _can_fetch(self) -> bool:
-        """Catch up on interrupted calls and on the log. Return False if the session is closed."""
-        with suppress(IndexError):
-            while self._source.missed:
-                self._queue.push(self._source.missed.pop(0).pointer)
+    def _peek_batches(
+        self, start: int, rows: int | None, deadline: Deadline
+    ) -> tuple[list[Batch], int]:
+        """Wait for rows of one schema. Return them and the position that follows them."""
+        batches: list[Batch] = []
+        end = start
+        missing = math.inf if rows is None else rows
+        with suppress(DeadlineError):
+            while missing > 0:
+                if self._first_unread() != start:
+                    return [], start
+                batch = self._peek_rows(end, math.ceil(min(missing, MAX_BATCH_ROWS)))
+                if batch is not None:
+                    if batches and batch.schema.fields != batches[0].schema.fields:
+                        break
+                    batches.append(batch)
+                    end += len(batch)
+                    missing -= len(batch)
+                elif (event := self._peek(end)) is not None:
+                    end += 0 if isinstance(event, Rows) else 1
+                elif not self._wait_for(end, deadline):
+                    if batches:
+                        break
+                    self._advance(start, end - start)
+                    self._raise_if_ended()
+                    raise ClosedError(self._closed_message)
+                deadline.check("no rows were read")
+        return batches, end
+
+    def _to_table(self, batches: list[Batch], convert: Callable[[Any], Any]) -> Any:
+        if not batches:
+            return convert(arrow_schema(self.schema).empty_table())
+        table = import_pyarrow().Table.from_batches([batch.to_arrow() for batch in batches])
+        is_fragmented = len(table) < MAX_DECODED_ROWS * len(batches)
+        return convert(table.combine_chunks() if is_fragmented else table)
+
+    def _first_unread(self) -> int:
+        """Return the first unread position. Raises ClosedError if the session is closed."""
         self._session.read_log()
-        return not self._session.closed
+        self._session.pointer  # noqa: B018
+        return lib.nxx_subscription_position(self._pointer)
 
-    def _poll(self) -> Event | None:
-        """Return the next event if it has arrived."""
-        event = self._queue.pop_event(fetch=self._can_fetch())
-        return None if event is None else self._read(event)
-
-    def _read(self, pointer: CData) -> Event:
-        event = read_event(pointer, self._schemas, self.schema)
+    def _peek(self, position: int) -> Event | None:
+        """Return the event at a position if it has arrived, and log it unless it has rows."""
+        native = Owner("nx_event", lib.nx_event_release)
+        check(lib.nxx_subscription_peek(self._pointer, position, native.address))
+        if not native:
+            return None
+        event = read_event(native.pointer, self._schemas, self.schema)
         if isinstance(event, SubscriptionEnded):
             self._ended = event
         return event
 
+    def _peek_rows(self, position: int, count: int) -> Batch | None:
+        native = Owner("nx_batch", lib.nx_batch_release)
+        check(lib.nxx_subscription_peek_rows(self._pointer, position, count, native.address))
+        if not native:
+            return None
+        return Batch(self._schemas.read(lib.nx_batch_schema, native.pointer), native.pointer)
+
+    def _advance(self, position: int, count: int) -> bool:
+        return call_atomically(lib.nxx_subscription_advance, self._pointer, position, count)
+
+    def _wait_for(self, position: int, deadline: Deadline) -> bool:
+        """Wait for the event at a position. Return False if the subscription ends before it."""
+        arrived = ffi.new("bool *")
+        call = bind_wait(self._session, lib.nxx_subscription_wait, self._pointer)
+        call(deadline, position, TOKEN, arrived)
+        return bool(arrived[0])
+
     def _raise_if_ended(self) -> None:
         if self._ended is not None:
             raise self._ended._to_error()
-        if self._close.alive:  # A concurrent reader has the final event, or a statement deleted it.
+        if not self._closed:  # A statement deleted it.
             raise SubscriptionEndedError("the subscription ended or was deleted; subscribe again")

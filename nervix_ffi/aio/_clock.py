@@ -218,7 +218,7 @@ class Clock(Stream[ClockEvent]):
     def __init__(self, session: Session, domain: str, pointer: CData, detach: Execution) -> None:
         self._session = session
         self._pointer = pointer
-        self._events = Source("nx_clock_event", lib.nx_clock_event_release)
+        self._events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
         self._detach = detach
         self.domain = domain
 
@@ -342,7 +342,5 @@ class Clock(Stream[ClockEvent]):
             lib.nxx_execution_abandon(self._detach._pointer)
 
     async def _wait(self, deadline: Deadline) -> ClockEvent | None:
-        event = await self._events.next(
-            bind_wait(self._session._handle, lib.nxx_clock_next, self._pointer), deadline
-        )
-        return None if event is None else read_clock_event(event)
+        call = bind_wait(self._session._handle, lib.nxx_clock_next, self._pointer)
+        return await self._events.next(call, deadline, read_clock_event)

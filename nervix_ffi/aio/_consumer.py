@@ -84,7 +84,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
         prefetch: bool,
         reopen: bool,
     ) -> None:
-        self._deliveries = Source("nx_delivery", lib.nx_delivery_release)
+        self._deliveries = Source[Delivery]("nx_delivery", lib.nx_delivery_release)
         self._auto_settle = settle == "auto"
         self._prefetch = prefetch
         self._stop = CancelToken()
@@ -110,9 +110,11 @@ class Consumer(Endpoint, Stream["Delivery"]):
 
     async def __anext__(self) -> Delivery:
         while not self._stop.triggered:
-            with suppress(InterruptedReadError, CancelledError):
+            try:  # Not `suppress`: Ctrl-C in its __exit__ would lose the delivery.
                 if (delivery := await self._wait(Deadline(None, self._stop))) is not None:
                     return delivery
+            except (InterruptedReadError, CancelledError):
+                continue
         raise StopAsyncIteration
 
     async def run(
@@ -196,7 +198,10 @@ class Consumer(Endpoint, Stream["Delivery"]):
                 handle = self._handle
                 try:
                     call = partial(wait, handle, lib.nx_consumer_next)
-                    return Delivery(self, await self._deliveries.next(call, deadline))
+                    delivery = await self._deliveries.next(call, deadline, partial(Delivery, self))
+                    if delivery is not None:
+                        delivery._unsettled = True  # An interrupted read discards its wrapper.
+                    return delivery
                 except ReopenRequiredError as error:
                     await self._reopen_or_raise(handle, error, deadline)
         except ClosedError:
@@ -264,7 +269,6 @@ class Delivery(Table, RowContainer):
         self.branch_fingerprint: bytes | None = fingerprint[0] if fingerprint else None
         self.execution_now = int(lib.nx_delivery_execution_now(pointer))
         self._count = int(lib.nx_delivery_members(pointer))
-        self._unsettled = True
 
     def __reduce__(self) -> str:
         refuse_pickling("delivery", COPY_ROWS)

@@ -14,6 +14,7 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, read_outcome, to_exception
 from nervix_ffi._runtime.concurrency import call_back, check_callback
 from nervix_ffi.aio._wait import wait
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 
-class Execution:
+class Execution(Uncopyable):
     """A command that is applied at most once, however often it is run (Client manual, B-1).
 
     >>> execution = session.prepare("CREATE SCHEMA refund (item STRING, cents I64);")

@@ -15,6 +15,7 @@ from nervix_ffi._native.lexer import identifier
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._partial import reported
+from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._plexus.outline import Outline, Stage, group_stages
 from nervix_ffi._plexus.statements import BOUNDARIES, Statement, naming_file
 from nervix_ffi._results.outcome import Outcome
@@ -97,7 +98,7 @@ def _list_effects(statements: list[Statement], outcomes: list[Outcome]) -> tuple
     return tuple(committed)
 
 
-class Plan:
+class Plan(Uncopyable):
     """A preview of what a script would change, returned by ``Session.plan``.
 
     >>> async with session.plan("CREATE SCHEMA refund (item STRING);") as plan:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from itertools import starmap
+from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
 
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.owner import Owner, Release
+from nervix_ffi._pickling import Uncopyable
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import ClosedError
 
@@ -19,35 +23,47 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 
-class Source:
-    """Receives native objects without losing any to an interruption.
+def call_atomically(function: Callable[..., Item], *arguments: object) -> Item:
+    """Call a C function that removes something, so that Ctrl-C cannot discard its result.
 
-    If an object arrives just as its wait is interrupted, the next call returns it.
+    CPython runs signal handlers after a call instruction, but not after unpacking.
+    """
+    [result] = starmap(function, [arguments])
+    return result
+
+
+class Source(Generic[Item]):
+    """Receives objects from a C function that removes them from their queue.
+
+    If a call is interrupted before it can return its object, the next call returns it.
     """
 
-    def __init__(self, c_type: str, free: Release) -> None:
-        self._new = partial(Owner, c_type, free)
-        #: Objects that arrived for interrupted calls.
-        self.missed: list[Owner] = []
+    def __init__(self, c_type: str, release: Release) -> None:
+        self._new_owner = partial(Owner, c_type, release)
+        self._missed: deque[Owner] = deque()
 
     async def next(
         self,
         call: Callable[..., Awaitable[None]],
         deadline: Deadline,
-    ) -> Any:
-        """Wait for an object with ``call``, a partial ``wait``. Return None at the end."""
+        wrap: Callable[[CData], Item],
+    ) -> Item | None:
+        """Wait for an object with ``call``, a partial ``wait``. Return None at the end.
+
+        The caller must return the result without calling anything, or it could still be lost.
+        """
+        await asyncio.sleep(0)  # A backlog must not starve other tasks.
+        received = self._new_owner()
         try:
-            out = self.missed.pop()
-        except IndexError:
-            out = self._new()
-        try:
-            if not out:
-                await call(deadline, TOKEN, out.address)
-            await asyncio.sleep(0)  # A backlog must not starve other tasks.
-            return out.pointer if out else None
+            if self._missed:
+                with suppress(IndexError):  # Another reader came first.
+                    received = call_atomically(self._missed.popleft)
+            if not received:
+                await call(deadline, TOKEN, received.address)
+            return wrap(received.pointer) if received else None
         except BaseException:
-            if out:
-                self.missed.append(out)
+            if received:
+                self._missed.appendleft(received)
             raise
 
 
@@ -73,7 +89,7 @@ class CallIterator(Generic[Item]):
         return item
 
 
-class Stream(Generic[Item]):
+class Stream(Uncopyable, Generic[Item]):
     """An iterable that waits for items. Tasks can share it; each item goes to one of them."""
 
     #: The message of the ClosedError that is raised at the end.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken
 from nervix_ffi._native.library import lib
+from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome, PreviewId, TransactionStatus
 from nervix_ffi.enums import TransactionBinding
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 REVERT_TIMEOUT_S = 2.0
 
 
-class Transaction:
+class Transaction(Uncopyable):
     """Model changes that are validated and committed together (Client manual, X-1 to X-8).
 
     >>> async with session.transaction() as tx:

@@ -6,14 +6,27 @@ import asyncio
 import logging
 import random
 import time
-from typing import Any
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+from typing import Any, NamedTuple
 
 import pytest
 
-from nervix_ffi import DeadlineError, SubscriptionEndedError, aio
+from nervix_ffi import DeadlineError, Session, SubscriptionEndedError, aio
 from nervix_ffi.enums import EndReason
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, publish, wait, wait_for_restore
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    BackgroundCall,
+    publish,
+    read_ids,
+    wait,
+    wait_for_restore,
+)
 from tests.support.both_apis import both_apis
 
 
@@ -137,3 +150,70 @@ async def test_next_notice(api: Any, node: LoopbackNode) -> None:
             await session.next_notice(timeout=0)
         node.control("notice", level="Warning", message="disk is full")
         assert (await session.next_notice(timeout=TIMEOUT_S)).message == "disk is full"
+
+
+def test_waiting_reader_gets_rows_that_another_left(node: LoopbackNode, session: Session) -> None:
+    readings = session.subscribe("readings")
+    readers = [BackgroundCall(lambda: next(readings.rows())["id"]) for _ in range(3)]
+    publish(node, 0, 1, 2, 3)
+    assert sorted(reader.result() for reader in readers) == [0, 1, 2]
+    assert read_ids(readings, 1) == [3]
+
+
+class Reading(NamedTuple):
+    id: int
+
+
+def test_concurrent_mixed_reads_return_each_row_once(node: LoopbackNode, session: Session) -> None:
+    readings = session.subscribe("readings")
+    dicts = readings.rows()
+    models = readings.rows(Reading)
+    ways = [
+        lambda: [next(dicts)["id"]],
+        lambda: [next(models).id],
+        lambda: [row["id"] for row in readings.next().rows()],
+        lambda: readings.to_arrow(7)["id"].to_pylist(),
+    ]
+
+    def read(way: Callable[[], list[int]]) -> list[int]:
+        ids = []
+        with suppress(SubscriptionEndedError):
+            while True:
+                ids += way()
+                time.sleep(0)
+        return ids
+
+    readers = [BackgroundCall(partial(read, way)) for way in ways * 2]
+    for start in range(0, 3000, 30):
+        publish(node, *range(start, start + 30))
+    session.execute("DROP RELAY readings;")
+    results = [reader.result() for reader in readers]
+    assert all(ids == sorted(ids) for ids in results)
+    assert sorted(chain(*results)) == list(range(3000))
+
+
+def test_row_survives_ctrl_c_in_its_model(node: LoopbackNode, session: Session) -> None:
+    interrupts = [KeyboardInterrupt]
+
+    @dataclass
+    class Fragile:
+        id: int
+
+        def __post_init__(self) -> None:
+            if interrupts:
+                raise interrupts.pop()
+
+    rows = session.subscribe("readings").rows(Fragile)
+    publish(node, 0, 1)
+    with pytest.raises(KeyboardInterrupt):
+        next(rows)
+    assert [next(rows).id, next(rows).id] == [0, 1]
+
+
+def test_close_discards_decoded_rows(node: LoopbackNode, session: Session) -> None:
+    readings = session.subscribe("readings")
+    rows = readings.rows()
+    publish(node, 0, 1)
+    next(rows)
+    readings.close()
+    assert list(rows) == []

@@ -19,6 +19,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import aio
+from nervix_ffi._native.row_iterator import AsyncRowIterator
 from nervix_ffi.aio._stream import CallIterator
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S
@@ -65,6 +66,7 @@ class AsyncioDriver:
         for module in (nervix_ffi, inspect.getmodule(LoopbackNode)):
             patch.setattr(module, "connect", self._blocking(aio.connect))
         self._patch_class(patch, CallIterator)
+        self._patch_class(patch, AsyncRowIterator)
         for name, cls in inspect.getmembers(aio, inspect.isclass):
             self._patch_class(patch, cls)
             patch.setattr(nervix_ffi, name, cls)

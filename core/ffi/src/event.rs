@@ -25,13 +25,34 @@ pub(crate) fn type_error(message: impl Into<String>) -> Error {
 }
 
 /// Returns the event's rows, or a TYPE error if it has none.
-fn require_rows(event: &Event) -> FfiResult<&CheckedRows> {
+pub(crate) fn require_rows(event: &Event) -> FfiResult<&CheckedRows> {
     match &event.kind {
         EventKind::Rows(rows) => Ok(rows),
         _ => Err(type_error(
             "the event carries no rows: read them from a ROWS event",
         )),
     }
+}
+
+/// Concatenates the leading events that share a schema and fit one batch, if there are any.
+pub(crate) fn join_rows(events: &[CheckedRows]) -> FfiResult<Option<Batch>> {
+    let Some((first, rest)) = events.split_first() else {
+        return Ok(None);
+    };
+    let mut bytes = first.held_bytes();
+    let can_append = |rows: &&CheckedRows| {
+        bytes = bytes.saturating_add(rows.held_bytes());
+        let (schema, other) = (first.schema(), rows.schema());
+        bytes <= MAX_CONCAT_BYTES && (Arc::ptr_eq(schema, other) || schema == other)
+    };
+    let mut joined = vec![first];
+    joined.extend(rest.iter().take_while(can_append));
+    let mut batch = Batch::from_events(&joined);
+    if batch.is_err() && joined.len() > 1 {
+        // The concatenated events may exceed Arrow's size limits.
+        batch = Batch::from_events(&[first]);
+    }
+    batch.map(Some).map_err(batch_error)
 }
 
 /// One column of an event's rows or key.
@@ -165,34 +186,6 @@ export! {
     fn nxx_event_batch(event: &Event, part: i32, out: Out<*mut Batch>) -> FfiResult {
         let batch =
             Batch::from_rows(require_rows(event)?, schema::part(part)?).map_err(batch_error)?;
-        out.put_shared(Arc::new(batch))
-    }
-
-    fn nxx_events_batch(
-        (events, events_len): Vec<&Event>,
-        taken: Out<usize>,
-        out: Out<*mut Batch>,
-    ) -> FfiResult {
-        let events: Vec<&CheckedRows> =
-            events.into_iter().map(require_rows).collect::<FfiResult<_>>()?;
-        let mut bytes = 0_usize;
-        let can_append = |rows: &&&CheckedRows| {
-            let is_first = bytes == 0;
-            bytes = bytes.saturating_add(rows.held_bytes());
-            let is_compatible = |first: &&CheckedRows| {
-                Arc::ptr_eq(first.schema(), rows.schema()) || first.schema() == rows.schema()
-            };
-            is_first || bytes <= MAX_CONCAT_BYTES && events.first().is_some_and(is_compatible)
-        };
-        let mut count = events.iter().take_while(can_append).count();
-        let mut batch = Batch::from_events(events.get(..count).unwrap_or_default());
-        if batch.is_err() && count > 1 {
-            // The concatenated events may exceed Arrow's size limits.
-            count = 1;
-            batch = Batch::from_events(events.get(..count).unwrap_or_default());
-        }
-        let batch = batch.map_err(batch_error)?;
-        taken.put(count)?;
         out.put_shared(Arc::new(batch))
     }
 

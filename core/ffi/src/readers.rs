@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use nervix_batch::Batch;
 use nervix_client::{Cancel, Clock, Session, Subscription};
-use nervix_engine::{ClockEvent, DomainClock, Event, EventKind};
+use nervix_engine::{ClockEvent, DomainClock, Event};
 
-use crate::arguments::{check_can_block, export, export_free, invalid, Name, Out};
+use crate::arguments::{check_can_block, export, export_free, Name, Out};
+use crate::event::join_rows;
 
 export! {
     fn nxx_session_subscription(
@@ -18,26 +20,38 @@ export! {
         out.put_boxed(session.subscription(&name.canonical(), generation)?)
     }
 
-    fn nxx_subscription_next(
+    fn nxx_subscription_position(subscription: &Subscription) -> u64 {
+        subscription.position()
+    }
+
+    fn nxx_subscription_peek(
         subscription: &Subscription,
-        cancel: Option<Cancel>,
+        position: u64,
         out: Out<*mut Event>,
     ) -> FfiResult {
-        out.put_shared(subscription.next(cancel.as_ref())?.map(Arc::new))
+        out.put_shared(subscription.peek(position)?.map(Arc::new))
     }
 
-    fn nxx_subscription_try_next(subscription: &Subscription, out: Out<*mut Event>) -> bool {
-        let event = subscription.try_next();
-        event.is_some_and(|event| out.put_shared(Arc::new(event)).is_ok())
+    fn nxx_subscription_peek_rows(
+        subscription: &Subscription,
+        position: u64,
+        count: u64,
+        out: Out<*mut Batch>,
+    ) -> FfiResult {
+        out.put_shared(join_rows(&subscription.peek_rows(position, count)?)?.map(Arc::new))
     }
 
-    fn nxx_event_skip_rows(event: &Event, count: usize, out: Out<*mut Event>) -> FfiResult {
-        let rest = match &event.kind {
-            EventKind::Rows(rows) => rows.skip(count),
-            _ => None,
-        };
-        let kind = EventKind::Rows(rest.ok_or_else(|| invalid("the event has no further rows"))?);
-        out.put_shared(Arc::new(Event { kind, ..event.clone() }))
+    fn nxx_subscription_advance(subscription: &Subscription, position: u64, count: u64) -> bool {
+        subscription.advance(position, count)
+    }
+
+    fn nxx_subscription_wait(
+        subscription: &Subscription,
+        position: u64,
+        cancel: Option<Cancel>,
+        arrived: Out<bool>,
+    ) -> FfiResult {
+        arrived.put(subscription.wait(position, cancel.as_ref())?)
     }
 
     fn nxx_subscription_close(subscription: &Subscription) {

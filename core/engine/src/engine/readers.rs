@@ -20,8 +20,10 @@ pub(super) struct Reader {
 
 #[derive(Debug)]
 pub(super) enum WaitTarget {
-    /// The next event of one subscription, or of any without a dedicated reader.
-    Event(Option<SubscriptionId>),
+    /// The next event of any subscription without a dedicated reader.
+    Event,
+    /// The arrival of an event for a dedicated reader.
+    Position(SubscriptionId, u64),
     /// The next event of one clock, or of any without a dedicated reader.
     ClockEvent(Option<ClockId>),
     Time(Sleep),
@@ -60,33 +62,35 @@ impl Reader {
 }
 
 impl Engine {
-    /// Adds a dedicated reader to a subscription. Returns `None` if it has ended.
+    /// Gives a subscription its dedicated reader, whose first position is 0.
     pub fn add_subscription_reader(
         &mut self,
         now: Now,
         name: &str,
         generation: u64,
-    ) -> Option<SubscriptionId> {
+    ) -> Result<SubscriptionId, Error> {
         let id = self.subscriptions.add_reader(name, generation);
         // A subscription that overflowed is restored for its reader.
         self.drive(now);
         id
     }
 
-    /// Removes a dedicated reader. The subscription stays open.
-    pub fn remove_subscription_reader(&mut self, now: Now, subscription: SubscriptionId) {
-        self.subscriptions.remove_reader(subscription);
-        self.drive(now);
-    }
-
-    /// Takes the next event of a subscription if it has arrived.
-    pub fn try_next_event(&mut self, now: Now, subscription: SubscriptionId) -> Option<Event> {
-        let Next::Event(event) = self.subscriptions.take(Some(subscription)) else {
-            return None;
-        };
-        self.log.count_event(&event);
-        self.drive(now);
-        Some(event)
+    /// Takes the events of a subscription that have arrived, until they fill `count` positions.
+    pub fn take_events(&mut self, now: Now, id: SubscriptionId, count: u64) -> Vec<Event> {
+        let mut events = Vec::new();
+        let mut missing = count;
+        while missing > 0 {
+            let Some(event) = self.subscriptions.take(id) else {
+                break;
+            };
+            self.log.count_event(&event);
+            missing = missing.saturating_sub(event.positions());
+            events.push(event);
+        }
+        if !events.is_empty() {
+            self.drive(now);
+        }
+        events
     }
 
     /// Closes a subscription locally now, and on the server once no transaction prevents it.
@@ -124,7 +128,7 @@ impl Engine {
             return false;
         };
         let problem = match reader.target {
-            WaitTarget::Event(_) => "no event arrived",
+            WaitTarget::Event | WaitTarget::Position(..) => "no event arrived",
             WaitTarget::ClockEvent(_) => "no clock event arrived",
             WaitTarget::Time(_) => "the domain time was not reached",
         };
@@ -137,8 +141,14 @@ impl Engine {
         let waiting = self.readers.len();
         for mut reader in std::mem::take(&mut self.readers) {
             let result = match &mut reader.target {
-                WaitTarget::Event(id) => {
-                    to_call_result(self.subscriptions.take(*id), CallResult::Event)
+                WaitTarget::Event => self
+                    .subscriptions
+                    .take_oldest()
+                    .map(CallResult::Event)
+                    .map(Ok),
+                WaitTarget::Position(id, position) => {
+                    let arrival = self.subscriptions.arrival(*id, *position);
+                    to_call_result(arrival, |()| CallResult::Readable)
                 }
                 WaitTarget::ClockEvent(id) => {
                     to_call_result(self.clocks.take(*id), CallResult::ClockEvent)

@@ -213,9 +213,10 @@ impl Harness {
         self.pump();
     }
 
-    pub(crate) fn release_subscription(&mut self, id: SubscriptionId) {
-        self.engine.remove_subscription_reader(self.time(), id);
+    pub(crate) fn take_events(&mut self, id: SubscriptionId, count: u64) -> Vec<Event> {
+        let events = self.engine.take_events(self.time(), id, count);
         self.pump();
+        events
     }
 
     pub(crate) fn close_subscription(&mut self, id: SubscriptionId) {

@@ -1005,15 +1005,13 @@ fn reader_triggers_reconnect() {
 
 // ---- dedicated readers
 
-/// Opens a subscription with a dedicated reader.
+/// Opens a subscription with a dedicated reader. The call waits until an event is queued.
 fn dedicated_reader(harness: &mut Harness, conn: ConnId, name: &str, generation: u64) -> Call {
     harness.subscription(conn, name, generation);
-    Call::NextSubscriptionEvent(
-        harness
-            .engine
-            .add_subscription_reader(harness.time(), name, generation)
-            .unwrap(),
-    )
+    let id = harness
+        .engine
+        .add_subscription_reader(harness.time(), name, generation);
+    Call::AwaitEvent(id.unwrap(), u64::MAX)
 }
 
 /// Polls a reader without waiting.
@@ -1029,14 +1027,14 @@ fn poll(harness: &mut Harness, of: &Call) -> Option<CallResult> {
 
 fn poll_event(harness: &mut Harness, of: &Call) -> Event {
     match poll(harness, of) {
-        Some(CallResult::Event(event)) => event,
+        Some(CallResult::Readable) => harness.take_events(subscription_id(of), 1).remove(0),
         other => panic!("{other:?}"),
     }
 }
 
 fn subscription_id(of: &Call) -> SubscriptionId {
     match of {
-        Call::NextSubscriptionEvent(id) => *id,
+        Call::AwaitEvent(id, _) => *id,
         other => panic!("{other:?}"),
     }
 }
@@ -1058,9 +1056,8 @@ fn dedicated_reader_is_exclusive() {
     ] {
         harness.frame(conn, rows(name, generation, 1, offset..offset + 1));
     }
-    assert!(
-        matches!(harness.result(waiting), Ok(CallResult::Event(event)) if offsets(&event) == [0])
-    );
+    assert!(matches!(harness.result(waiting), Ok(CallResult::Readable)));
+    assert_eq!(offsets(&poll_event(&mut harness, &s)), [0]);
     // The others come in the order in which they arrived.
     let others: Vec<_> = harness
         .events()
@@ -1070,15 +1067,26 @@ fn dedicated_reader_is_exclusive() {
     assert_eq!(others, ["u", "t", "u"]);
     assert_eq!(offsets(&poll_event(&mut harness, &s)), [1]);
     assert!(poll(&mut harness, &s).is_none());
-    // After the release, events go to session-wide readers.
-    harness.frame(conn, rows("s", 1, 1, 2..3));
-    let reader = harness.call(Call::NextEvent);
-    assert!(harness.is_waiting(reader));
-    harness.release_subscription(subscription_id(&s));
-    assert!(
-        matches!(harness.result(reader), Ok(CallResult::Event(event)) if offsets(&event) == [2])
-    );
+    let second = harness
+        .engine
+        .add_subscription_reader(harness.time(), "s", 1);
+    assert_eq!(second.unwrap_err().kind, ErrorKind::InvalidArgument);
     harness.sends_nothing(conn);
+}
+
+// rule: B-7
+#[test]
+fn wait_ends_for_an_event_that_another_thread_took() {
+    let (mut harness, conn) = Harness::connected();
+    let id = subscription_id(&dedicated_reader(&mut harness, conn, "s", 1));
+    for offset in [0, 2, 4] {
+        harness.frame(conn, rows("s", 1, 1, offset..offset + 2));
+    }
+    assert_eq!(harness.take_events(id, 3).len(), 2);
+    assert_eq!(harness.take_events(id, 9).len(), 1);
+    let last = poll(&mut harness, &Call::AwaitEvent(id, 5));
+    assert!(matches!(last, Some(CallResult::Readable)));
+    assert!(poll(&mut harness, &Call::AwaitEvent(id, 6)).is_none());
 }
 
 // rule: S-4, S-6
@@ -1131,12 +1139,9 @@ fn dedicated_reader_resumes_after_overflow() {
     assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r;");
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
-    match harness.result(reader) {
-        Ok(CallResult::Event(event)) => {
-            assert_eq!((offsets(&event), event.generation), (vec![0], 2))
-        }
-        other => panic!("{other:?}"),
-    }
+    assert!(matches!(harness.result(reader), Ok(CallResult::Readable)));
+    let event = poll_event(&mut harness, &s);
+    assert_eq!((offsets(&event), event.generation), (vec![0], 2));
 }
 
 // rule: S-8, L-3
@@ -1146,11 +1151,8 @@ fn overflow_recovery_waits_for_transaction() {
     let s = dedicated_reader(&mut harness, conn, "s", 1);
     harness.begin(conn, "t1");
     let total = overrun(&mut harness, conn);
+    assert_eq!(dropped(&poll_event(&mut harness, &s)), total);
     let reader = harness.call(s.clone());
-    assert!(
-        matches!(harness.result(reader), Ok(CallResult::Event(event)) if dropped(&event) == total)
-    );
-    let reader = harness.call(s);
     assert_eq!(harness.quiet(conn, 5 * SEC), []);
     let (revert, _, reference) = harness.execute("REVERT;");
     let (id, _) = harness.command(conn);
@@ -1168,9 +1170,8 @@ fn overflow_recovery_waits_for_transaction() {
     let (id, _) = harness.subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
-    assert!(
-        matches!(harness.result(reader), Ok(CallResult::Event(event)) if offsets(&event) == [0])
-    );
+    assert!(matches!(harness.result(reader), Ok(CallResult::Readable)));
+    assert_eq!(offsets(&poll_event(&mut harness, &s)), [0]);
 }
 
 // rule: S-6, S-7

@@ -193,7 +193,7 @@ impl World {
                 Call::Execute(prepared.id)
             }
             Action::Reader => Call::NextEvent,
-            Action::ReaderOf(_, id) => Call::NextSubscriptionEvent(id),
+            Action::ReaderOf(_, id) => Call::AwaitEvent(id, u64::MAX),
             Action::ClockReader => Call::NextClockEvent,
             Action::Suggest(input) => Call::Suggest {
                 cursor: input.len() as u32,
@@ -403,9 +403,10 @@ impl World {
             let now = self.time();
             let tracked = self.host.names.get_mut(name).unwrap();
             if tracked.is_live {
-                tracked.subscription_id =
-                    self.engine
-                        .add_subscription_reader(now, name, tracked.first);
+                tracked.subscription_id = self
+                    .engine
+                    .add_subscription_reader(now, name, tracked.first)
+                    .ok();
                 // One that overflowed is opened again for it.
                 tracked.overflowed = false;
                 self.pump();
@@ -587,9 +588,11 @@ impl World {
                 assert!(subscription_id.is_none(), "{event:?} is for its own reader");
                 self.event(event);
             }
-            (Action::ReaderOf(name, _), Ok(CallResult::Event(event))) => {
-                assert_eq!(*event.name, *name);
-                self.event(event);
+            (Action::ReaderOf(name, id), Ok(CallResult::Readable)) => {
+                for event in self.engine.take_events(self.time(), id, 1) {
+                    assert_eq!(*event.name, *name);
+                    self.event(event);
+                }
             }
             (Action::ReaderOf(name, id), Ok(CallResult::EndOfStream)) => {
                 let is_known = self.host.names[&name].subscription_id == Some(id);

@@ -24,8 +24,8 @@ use super::rows::{
 };
 use super::{kind, INVALID_ARGUMENT, TYPE};
 use crate::arrow::nxx_batch_arrow;
-use crate::batch::{nx_batch_ipc, nx_batch_release, nx_batch_row_count, nx_batch_states};
-use crate::event::{nxx_event_batch, nxx_events_batch};
+use crate::batch::{nx_batch_ipc, nx_batch_release, nx_batch_states};
+use crate::event::{join_rows, nxx_event_batch, require_rows};
 
 /// Exports an event and imports it again, as an Arrow consumer would.
 fn import(event: &Owned, part: i32) -> Result<StructArray, i32> {
@@ -225,25 +225,12 @@ fn errors_leave_outputs_untouched() {
     assert!(batch.is_null());
 }
 
-/// Concatenates events, and returns the number of events and rows in the batch.
-fn join_events(events: &[&Owned]) -> Result<(usize, usize), i32> {
-    let events: Vec<_> = events.iter().map(|event| event.0.cast_const()).collect();
-    let (mut taken, mut batch) = (0, null_mut());
-    // SAFETY: the outputs are writable, and the batch is released once.
-    unsafe {
-        match kind(nxx_events_batch(
-            events.as_ptr(),
-            events.len(),
-            &mut taken,
-            &mut batch,
-        )) {
-            0 => {}
-            kind => return Err(kind),
-        }
-        let rows = nx_batch_row_count(batch);
-        nx_batch_release(batch);
-        Ok((taken, rows))
-    }
+/// Concatenates events, and returns the number of rows in the batch.
+fn join_events(events: &[&Owned]) -> Option<usize> {
+    // SAFETY: each `Owned` holds a reference to its event.
+    let rows = |event: &&Owned| require_rows(unsafe { &*event.0 }).unwrap().clone();
+    let events: Vec<_> = events.iter().map(rows).collect();
+    join_rows(&events).unwrap().map(|batch| batch.rows())
 }
 
 #[test]
@@ -258,8 +245,8 @@ fn concat_stops_at_schema_change_or_limit() {
         event(number(), &[u8_cell(3)]),
     );
     let other = event(field("a", scalar(ScalarType::String)), &[text("x")]);
-    assert_eq!(join_events(&[&one, &two, &other]), Ok((2, 3)));
-    assert_eq!(join_events(&[&other, &one]), Ok((1, 1)));
+    assert_eq!(join_events(&[&one, &two, &other]), Some(3));
+    assert_eq!(join_events(&[&other, &one]), Some(1));
     // Each event alone reaches the element limit.
     let large_event = || {
         event(
@@ -267,14 +254,8 @@ fn concat_stops_at_schema_change_or_limit() {
             &[CellValue::NullCell],
         )
     };
-    assert_eq!(join_events(&[&large_event(), &large_event()]), Ok((1, 1)));
-    let loss_event = Owned::of(EventKind::DeliveryLost { rows: 1 });
-    assert_eq!(join_events(&[&one, &loss_event]), Err(TYPE));
-    assert_eq!(
-        join_events(&[&one, &Owned(null_mut())]),
-        Err(INVALID_ARGUMENT)
-    );
-    assert_eq!(join_events(&[]), Err(INVALID_ARGUMENT));
+    assert_eq!(join_events(&[&large_event(), &large_event()]), Some(1));
+    assert_eq!(join_events(&[]), None);
 }
 
 #[test]

@@ -520,7 +520,7 @@ impl Harness<'_> {
             "column" => self.one(u, &[0, 1, 2, 3, 4, 5, 6, 7])?,
             "index" => self.one(u, &[0, 0, 0, 1, 2, 3])?,
             "level" | "row" | "diagnostic" | "preview_position" => self.one(u, &[0, 0, 1, 2])?,
-            "rows" | "count" => self.one(u, &[0, 1, 2, 3])?,
+            "rows" | "count" | "position" => self.one(u, &[0, 1, 2, 3])?,
             "batches" => self.one(u, &[4, 1, 0, 1024, 1025])?,
             "bytes" => self.one(u, &[1 << 20, 1 << 25, 1 << 18, 0])?,
             "wait_millis" => self.one(u, &[0, 1])?,

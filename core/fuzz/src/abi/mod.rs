@@ -414,12 +414,13 @@ impl<'n> Harness<'n> {
             self.step("nx_event_column_fixed", &at(2));
             self.step("nx_event_column_states", &at(3));
             self.step("nxx_event_batch", &[]);
-            self.step("nxx_event_skip_rows", &[("count", Override::Number(0))]);
-            self.step("nxx_subscription_next", &[]);
+            let first = || ("position", Override::Number(0));
+            let one = || ("count", Override::Number(1));
+            self.step("nxx_subscription_wait", &[first()]);
+            self.step("nxx_subscription_peek", &[first()]);
+            self.step("nxx_subscription_peek_rows", &[first(), one()]);
+            self.step("nxx_subscription_advance", &[first(), one()]);
             self.step("nx_producer_submit", &[]);
-            // Give the non-blocking functions something to return.
-            std::thread::sleep(Duration::from_millis(20));
-            self.step("nxx_subscription_try_next", &[]);
         }
         if part(6) {
             let input = ("input", Override::Text(b"SHOW "));

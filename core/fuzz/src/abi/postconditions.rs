@@ -24,12 +24,13 @@ pub enum Argument {
 }
 
 /// Functions that may succeed with a NULL result.
-const MAY_BE_NULL: [&str; 6] = [
+const MAY_BE_NULL: [&str; 7] = [
     "nxx_batch_from_stream",
     "nxx_batch_from_text",
     "nx_session_domain_clock",
     "nx_producer_release",
-    "nxx_subscription_next",
+    "nxx_subscription_peek",
+    "nxx_subscription_peek_rows",
     "nxx_clock_next",
 ];
 
