@@ -12,6 +12,7 @@ from pathlib import Path
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.sdist import sdist
 
 ROOT = Path(__file__).resolve().parent
 sys.path.insert(0, str(ROOT))  # An isolated build does not have the source tree on its path.
@@ -103,6 +104,17 @@ class BuildExtension(build_ext):
         super().build_extension(ext)
 
 
+class TrackedSdist(sdist):
+    """Leave out what git does not track, such as a forgotten key or backup."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        if (ROOT / ".git").exists():  # Otherwise this is already an export.
+            listing = subprocess.check_output([require("git", "git"), "ls-files", "-z"], cwd=ROOT)
+            tracked = set(map(Path, os.fsdecode(listing).split("\0")))
+            files = [name for name in files if Path(name) in tracked]
+        super().make_release_tree(base_dir, files)
+
+
 # The library reports its version to servers, so Cargo.toml is the single source.
 manifest = (ROOT / "core" / "Cargo.toml").read_text(encoding="utf-8")
 wheel_options = {"py_limited_api": "cp310"} if build_ffi.uses_limited_api() else {}
@@ -110,7 +122,7 @@ if PLATFORM_TAG:
     wheel_options["plat_name"] = PLATFORM_TAG
 setup(
     version=re.findall(r'^version = "(.+)"', manifest, re.M)[0],
-    cmdclass={"build_ext": BuildExtension},
+    cmdclass={"build_ext": BuildExtension, "sdist": TrackedSdist},
     ext_modules=[
         Extension(
             build_ffi.MODULE,

@@ -20,8 +20,10 @@ jobs:
           - { python: "3.10", rust: stable, dependencies: latest }
           - { python: "3.14", rust: stable, dependencies: latest }
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@a309ff8b426b58ec0e2a45f0f869d46889d02405 # v6.2.0
         with:
           python-version: ${{ matrix.python }}
       - run: rustup default ${{ matrix.rust }}
@@ -37,26 +39,27 @@ jobs:
   lint:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@a309ff8b426b58ec0e2a45f0f869d46889d02405 # v6.2.0
         with:
           python-version: "3.11"
       - run: rustup default 1.95 && rustup component add clippy rustfmt
       - run: pip install -e '.[test]'
       - run: pip install -r tools/requirements.txt
       - run: tools/lint
-      - uses: EmbarkStudios/cargo-deny-action@v2
-        with:
-          manifest-path: core/Cargo.toml
-          arguments: --locked
-          command: check advisories licenses sources
-      - uses: docker://rhysd/actionlint:1.7.12
+      - run: cargo install --locked cargo-deny@0.22.3
+      - run: cargo deny --manifest-path core/Cargo.toml --locked check advisories licenses sources
+      - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
   real-server:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@a309ff8b426b58ec0e2a45f0f869d46889d02405 # v6.2.0
         with:
           python-version: "3.14"
       - run: pip install -e '.[test]'

@@ -123,7 +123,11 @@ def test_compile_error(tree: Tree, tmp_path: Path) -> None:
 
 
 @pytest.mark.unix
-def test_sdist_is_complete(tree: Tree, tmp_path: Path) -> None:
+def test_sdist_has_exactly_the_tracked_files(tree: Tree, tmp_path: Path) -> None:
+    for command in (["init"], ["add", "."]):
+        assert tree.run("git", *command).returncode == 0
+    for secret in ("core/server.key", "nervix_ffi/.env"):
+        (tree.path / secret).write_text("", encoding="utf-8")
     (tree.path / "core" / "target").mkdir()
     (tree.path / "core" / "target" / "big").write_text("", encoding="utf-8")
     process = tree.run(sys.executable, str(PROGRAMS / "build_sdist.py"), str(tmp_path))
@@ -146,4 +150,5 @@ def test_sdist_is_complete(tree: Tree, tmp_path: Path) -> None:
         "pytest_nervix.py",
     }
     assert expected <= names, expected - names
+    assert not {"core/server.key", "nervix_ffi/.env"} & names
     assert not [name for name in names if name.startswith("core/target") or name.endswith(".so")]
