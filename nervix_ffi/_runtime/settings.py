@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 from nervix_ffi._native.lexer import fold_name
 from nervix_ffi._native.library import lib
+from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import check, encode, optional
 from nervix_ffi._native.owner import adopt
 from nervix_ffi.errors import InvalidArgumentError
@@ -53,6 +55,15 @@ class Settings:
     #: The environment variables that were used.
     variables: tuple[str, ...]
 
+    def warn_about_cleartext(self) -> None:
+        """Log a warning if the password would leave this machine without TLS."""
+        exposed = [name for name in self.servers if not _has_tls(name) and not _is_local(name)]
+        if self.password and exposed:
+            logger.warning(
+                "the password is sent to %s without encryption; use nervixs:// or https://",
+                ", ".join(exposed),
+            )
+
     def arguments(self) -> tuple[object, ...]:
         """Return the leading arguments of nx_session_connect."""
         address = encode(self.servers[0], "server")
@@ -81,6 +92,18 @@ class Settings:
                 raise InvalidArgumentError(f"{name} must be 0.001 to 1e9 seconds, not {seconds}")
             check(getattr(lib, f"nxx_connect_options_{name}")(options, round(seconds * 1000)))
         return options
+
+
+def _has_tls(address: str) -> bool:
+    return address.lower().startswith("https://")
+
+
+def _is_local(address: str) -> bool:
+    try:
+        host = urlsplit(address).hostname or ""
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
 
 
 def _parse_addresses(text: str) -> list[str]:
@@ -165,10 +188,13 @@ def read_settings(
         from_url |= settings
     if not servers:
         raise InvalidArgumentError("the list of servers is empty; pass at least one, or None")
-    insecure = [address for address in servers if not address.lower().startswith("https://")]
-    if insecure and (ca_file is not None or "ca_file" in from_url):
+    ca_file = resolve("ca_file", ca_file) or None
+    insecure = [address for address in servers if not _has_tls(address)]
+    if insecure and ca_file is not None:
+        source = "NERVIX_CA_FILE" if "NERVIX_CA_FILE" in variables else "ca_file"
         raise InvalidArgumentError(
-            f"ca_file is for https:// or nervixs:// addresses, and {insecure[0]} is neither"
+            f"{source} is for https:// or nervixs:// addresses, and {insecure[0]} is neither; "
+            "change the address, or leave out the CA file"
         )
     domain = resolve("domain", domain)
     username, password = resolve("username", username), resolve("password", password)
@@ -178,7 +204,7 @@ def read_settings(
         None if domain is None else fold_name(domain, "domain"),
         DEFAULT_USER if username is None and password is not None else username,
         password,
-        resolve("ca_file", ca_file),
+        ca_file,
         url_timeouts | {name: value for name, value in timeouts.items() if value is not None},
         tuple(variables),
     )

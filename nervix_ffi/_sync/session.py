@@ -93,7 +93,7 @@ def connect(
 ) -> Session:
     """Open a session with a Nervix cluster (guide: "Connections and TLS").
 
-    >>> session = nervix_ffi.connect("nervix://ada:secret@node-1/shop")
+    >>> session = nervix_ffi.connect("nervixs://ada:secret@node-1/shop")
 
     Arguments override the URL, which overrides ``NERVIX_SERVER``, ``NERVIX_USERNAME``,
     ``NERVIX_PASSWORD``, ``NERVIX_DOMAIN`` and ``NERVIX_CA_FILE``.
@@ -130,6 +130,7 @@ def connect(
     settings = read_settings(
         server, domain=domain, username=username, password=password, ca_file=ca_file, **timeouts
     )
+    settings.warn_about_cleartext()
     try:
         return _connect(settings, Deadline(timeout, cancel))
     except (InvalidArgumentError, ConnectError) as error:

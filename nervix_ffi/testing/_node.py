@@ -261,7 +261,8 @@ class LoopbackNode:
         Args:
             **options: Arguments for ``nervix_ffi.connect``, which override those defaults.
         """
-        return connect(self.uri, **{"domain": self.domain, **self._credentials, **options})
+        defaults = {"domain": self.domain, "ca_file": "", **self._credentials}
+        return connect(self.uri, **{**defaults, **options})
 
     def publish(
         self, relay: str, data: BatchData, *, domain: str | None = None, cast: bool = False

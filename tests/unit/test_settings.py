@@ -59,15 +59,13 @@ def test_environment_defaults(environment: pytest.MonkeyPatch) -> None:
         "secret",
     )
     assert (parsed.domain, parsed.ca_file) == ("shop", "ours.pem"), "the URL takes precedence"
-    assert settings("node-2", domain="third").domain == "third"
-    assert settings("node-2").domain == "other"
+    assert settings("https://node-2", domain="third").domain == "third"
+    assert settings("https://node-2").domain == "other"
 
 
-def test_ca_file_requires_tls(environment: pytest.MonkeyPatch) -> None:
+def test_ca_file_requires_tls() -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"ca_file.*https://.*http://node-1"):
         settings("node-1", ca_file="ours.pem")
-    environment.setenv("NERVIX_CA_FILE", "ours.pem")
-    assert settings("node-1").ca_file == "ours.pem", "the server may redirect to https"
 
 
 def test_error_names_environment_variable(
@@ -136,3 +134,28 @@ def test_malformed_url_is_refused_without_quoting_it(url: str) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError) as raised:
         nervix_ffi.connect(url)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("server", "warnings"),
+    [
+        ("nervix://ada:secret@node-1,node-2", 1),
+        ("nervix://ada:secret@localhost,10.0.0.1", 1),
+        ("nervix://ada:secret@localhost,127.0.0.2:1,[::1]", 0),
+        ("nervixs://ada:secret@node-1", 0),
+        ("nervix://node-1", 0),
+    ],
+)
+def test_cleartext_password_warning(
+    server: str, warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    settings(server).warn_about_cleartext()
+    assert len(caplog.records) == warnings
+    assert "secret" not in caplog.text
+
+
+def test_ca_file_from_the_environment_needs_tls(environment: pytest.MonkeyPatch) -> None:
+    environment.setenv("NERVIX_CA_FILE", "ours.pem")
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="NERVIX_CA_FILE"):
+        settings("node-1")
+    assert settings("node-1", ca_file="").ca_file is None
