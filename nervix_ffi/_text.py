@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import re
+
 MAX_TEXT_CHARS, MAX_NAME_CHARS = 4000, 200
 
 ELLIPSIS = "\N{HORIZONTAL ELLIPSIS}"
+
+#: C0 and C1 controls, and those that reverse the direction of the text.
+_CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 
 
 def truncate(text: str, length: int) -> str:
     """Truncate to ``length`` characters, marking the truncation with an ellipsis."""
     return text if len(text) <= length else text[: length - 1] + ELLIPSIS
+
+
+def escape_controls(text: str) -> str:
+    """Write control characters other than tabs and line feeds as JSON escapes."""
+    return _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def printable(line: str) -> str:

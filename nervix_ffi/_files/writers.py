@@ -13,7 +13,10 @@ from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import arrow_schema
 from nervix_ffi._data.convert import format_rows
 from nervix_ffi._data.schema import Schema
+from nervix_ffi._files.options import TEXT_FORMATS
 from nervix_ffi._files.paths import COMPRESSIONS
+from nervix_ffi._text import escape_controls
+from nervix_ffi.errors import InvalidArgumentError
 
 #: Small row groups are slow and large on disk, so rows are collected up to one of these limits.
 GROUP_ROWS = 50_000
@@ -50,6 +53,9 @@ class Writer:
         )
         with ExitStack() as stack:
             self._file: Any = stack.enter_context(open(path or 1, "wb", closefd=path is not None))
+            self._is_terminal = self._file.isatty()
+            if self._is_terminal and file_format not in TEXT_FORMATS:
+                raise InvalidArgumentError(f"a terminal cannot show {file_format}; write to a file")
             if compression := COMPRESSIONS.get(Path(path or "").suffix.lower()):
                 self._file = stack.enter_context(
                     pyarrow.CompressedOutputStream(self._file, compression)
@@ -69,7 +75,7 @@ class Writer:
                 self._tables = stack.enter_context(pyarrow.ipc.new_file(self._file, self._schema))
             elif file_format != "jsonl":
                 header = delimiter.join(name for name in schema.names if name not in hidden)
-                self._file.write(f"{header}\n".encode())
+                self._write_text(f"{header}\n".encode())
             self._resources = stack.pop_all()
 
     def __enter__(self) -> Writer:
@@ -83,7 +89,7 @@ class Writer:
         """Write the rows, or the first ``limit`` of them."""
         batch = rows.to_arrow()[:limit]
         if self._tables is None:
-            self._file.write(format_rows(batch, self._options))
+            self._write_text(format_rows(batch, self._options))
             return
         self._group.append(batch)
         self._group_rows += len(batch)
@@ -94,6 +100,9 @@ class Writer:
     def flush(self) -> None:
         """Make the lines written so far visible to readers."""
         self._file.flush()
+
+    def _write_text(self, text: bytes) -> None:
+        self._file.write(escape_controls(text.decode()).encode() if self._is_terminal else text)
 
     def _write_group(self) -> None:
         # Cleared first, so that a failed write is not repeated on exit.

@@ -10,24 +10,37 @@ from collections.abc import Iterable, Sequence
 from textwrap import dedent
 from typing import Any
 
-from rich.console import Console
+from rich.console import Console, ConsoleOptions, RenderableType
+from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
 from nervix_ffi import Gap, Timestamp
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._results.outcome import Outcome
-from nervix_ffi._text import printable
+from nervix_ffi._text import escape_controls, printable
+
+
+class _Console(Console):
+    """A console on which no text can act as markup or as a terminal command."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(highlight=False, markup=False, emoji=False, **options)
+
+    def render(
+        self, renderable: RenderableType, options: ConsoleOptions | None = None
+    ) -> Iterable[Segment]:
+        for segment in super().render(renderable, options):
+            if not segment.control:
+                segment = segment._replace(text=escape_controls(segment.text))
+            yield segment
+
 
 #: Data goes to ``out`` and status messages to ``err``. In a terminal they share one console, so
 #: that neither corrupts a live display.
 _terminal = sys.stdout.isatty()
-out = Console(highlight=False, soft_wrap=not _terminal, width=None if _terminal else 1000)
-err = (
-    out
-    if _terminal and sys.stderr.isatty()
-    else Console(highlight=False, soft_wrap=True, stderr=True)
-)
+out = _Console(soft_wrap=not _terminal, width=None if _terminal else 1000)
+err = out if _terminal and sys.stderr.isatty() else _Console(soft_wrap=True, stderr=True)
 
 # These read the server's listings, which have no typed form.
 _PAIR = re.compile(r"(\w[\w .-]*):(\s.*|)", re.DOTALL)
@@ -100,7 +113,7 @@ def make_table(
         box=None, show_header=header, header_style="bold", pad_edge=False, padding=(0, 3, 0, 0)
     )
     for name in names:
-        table.add_column(printable(name), no_wrap=True)
+        table.add_column(printable(name), overflow="fold")
     for row in rows:
         table.add_row(*(cell if isinstance(cell, Text) else safe_text(str(cell)) for cell in row))
     return table

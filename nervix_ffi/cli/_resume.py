@@ -18,6 +18,7 @@ from nervix_ffi._plexus.statements import split
 from nervix_ffi._results.outcome import PreviewId
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.session import Session
+from nervix_ffi._text import escape_controls
 from nervix_ffi.cli._common import is_uncertain
 from nervix_ffi.cli._output import print_status
 from nervix_ffi.errors import ReferenceExpired
@@ -62,4 +63,4 @@ def _print_hint(execution: Execution, domain: str | None) -> None:
     print_status(f"To recover the outcome safely, run this on the same server{secrets}:")
     command = ["nervix", "--domain", domain or "", "--reference", token, "-c", query]
     # Not through rich, which rewrites whitespace: a repetition needs the exact text.
-    click.echo(f"  {shlex.join(command)}", err=True)
+    click.echo(escape_controls(f"  {shlex.join(command)}"), err=True)

@@ -6,7 +6,6 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, nullcontext
-from itertools import chain
 from json import loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -31,10 +30,11 @@ FLUSH_INTERVAL_S = 0.1
 DRAIN_TIMEOUT_S = 5
 #: Spare terminal cells in each column, so that slightly wider values do not move the others.
 COLUMN_SLACK = 4
+COLUMN_GAP = 3
 
 
 class Screen:
-    """A growing table. If more rows arrive at once than fit, it shows the newest."""
+    """A growing table, or blocks for wide rows. Of a burst of rows, it shows the newest."""
 
     def __init__(self, names: tuple[str, ...]) -> None:
         self._names = names
@@ -61,27 +61,42 @@ class Screen:
             self._draw(cells, total - len(lines))
 
     def _draw(self, cells: list[list[Text]], omitted: int) -> None:
-        for cell in chain(*cells):
-            cell.truncate(out.width // 2, overflow="ellipsis")
+        if omitted:
+            out.print(Text(f"... {pluralize(omitted, 'more row')}", style="dim"))
         needed = [
             max(len(name), *(cell.cell_len for cell in column))
             for name, column in zip(self._names, zip(*cells))
         ]
+        if not _fits(needed):
+            self._draw_blocks(cells)
+            return
         # Printed rows cannot be realigned, so wider columns start under a new header.
         widened = any(need > width for need, width in zip(needed, self._widths))
         if widened:
-            spare = (out.width - sum(map(max, needed, self._widths))) // len(needed) - 3
+            spare = (out.width - sum(map(max, needed, self._widths))) // len(needed) - COLUMN_GAP
             slack = max(0, min(COLUMN_SLACK, spare))
             self._widths = [max(width, need + slack) for need, width in zip(needed, self._widths)]
+        if not _fits(self._widths):
+            self._widths = needed
+            widened = True
         header = widened or self._lines_since_header + len(cells) > out.height - 2
         self._lines_since_header = len(cells) + (0 if header else self._lines_since_header)
         table = make_table(self._names, cells, header=header)
-        if sum(self._widths) + 3 * len(self._widths) <= out.width:
-            for column, width in zip(table.columns, self._widths):
-                column.min_width = width
-        if omitted:
-            out.print(Text(f"... {pluralize(omitted, 'more row')}", style="dim"))
+        for column, width in zip(table.columns, self._widths):
+            column.min_width = width
         out.print(table)
+
+    def _draw_blocks(self, cells: list[list[Text]]) -> None:
+        """Show one field a line, as psql's expanded mode does."""
+        self._lines_since_header = out.height
+        for row in cells:
+            out.rule(style="dim")
+            names = (Text(printable(name), style="bold") for name in self._names)
+            out.print(make_table(["", ""], zip(names, row), header=False))
+
+
+def _fits(widths: list[int]) -> bool:
+    return sum(widths) + COLUMN_GAP * len(widths) <= out.width
 
 
 def _cell(row: dict[str, Any], name: str) -> Text:

@@ -29,6 +29,7 @@ from contextlib import closing
 from nervix_ffi import Error
 from nervix_ffi._platform import use_utf8_pipes
 from nervix_ffi._relaunch import relaunch_with_library
+from nervix_ffi._text import escape_controls
 from nervix_ffi.conformance._checks import ProbeFailed, Settings
 from nervix_ffi.conformance._scenarios import PROBES, SCENARIOS, run_scenario
 from nervix_ffi.testing import LoopbackError
@@ -69,12 +70,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
             report = PROBES[options.probe](Settings.from_environment(os.environ))
         with closing(report):
             for line in report:
-                print(line, flush=True)
+                print(escape_controls(line), flush=True)
     except KeyboardInterrupt:
         print("probe failed: interrupted", file=sys.stderr)
         return 1
     except (ProbeFailed, Error, LoopbackError, ImportError, OSError) as error:
-        print("probe failed:", *str(error).split(), file=sys.stderr)
+        print("probe failed:", *escape_controls(str(error)).split(), file=sys.stderr)
         return 1
     return 0
 

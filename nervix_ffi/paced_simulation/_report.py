@@ -6,6 +6,7 @@ import sys
 from typing import Any
 
 import nervix_ffi
+from nervix_ffi._text import escape_controls
 from nervix_ffi.enums import (
     ProcessingFailure,
 )
@@ -38,7 +39,7 @@ def format_enum(value: Any) -> str:
 
 def report(line: str) -> None:
     """Write a line in one call, so that threads do not interleave."""
-    sys.stdout.write(line + "\n")
+    sys.stdout.write((escape_controls(line) if sys.stdout.isatty() else line) + "\n")
     sys.stdout.flush()
 
 

@@ -17,7 +17,7 @@ import pytest
 from rich.text import Text
 
 from nervix_ffi import Timestamp
-from nervix_ffi.cli._output import out
+from nervix_ffi.cli._output import make_table, out
 from nervix_ffi.cli._watch import Screen
 from nervix_ffi.testing import LoopbackNode
 from tests.cli.support import Nervix
@@ -109,9 +109,11 @@ def test_watch_table_shows_gaps(node: LoopbackNode, terminal: Callable[..., Term
     screen.expect("item", "2023-11-14T22:13:20.123456789Z", "2 rows. Ctrl-C to stop.")
     node.control("cut")
     screen.expect("INTERRUPTED", "reconnected")
-    screen.resize(12, 40)
-    node.publish("sales", [{"item": "lamp " * 20, "cents": cents} for cents in range(1000)])
-    screen.expect("more rows", "la…   999", "1,002 rows. Ctrl-C to stop.")
+    screen.resize(12, 80)
+    node.publish("sales", [{"item": "lamp", "cents": cents} for cents in range(1000)])
+    screen.expect("more rows", "999", "1,002 rows. Ctrl-C to stop.")
+    node.publish("sales", [{"item": "lamp " * 20, "cents": 7}])
+    screen.expect("cents   7")
     screen.type(CTRL_C)
     assert screen.status() == 0
 
@@ -125,6 +127,33 @@ def test_watch_aligns_rows_with_their_header() -> None:
     offsets = [Text(line.rstrip().rpartition(" ")[0]).cell_len for line in lines]
     assert lines[3].split() == ["item", "cents"]
     assert offsets == [offsets[0]] * 3 + [offsets[3]] * 3
+
+
+def test_watch_shows_wide_rows_as_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(out, "_width", 40)
+    values = {f"field_{number}": f"{number}" * 30 for number in range(9)}
+    with out.capture() as captured:
+        Screen(tuple(values))._draw([list(map(Text, values.values()))], 0)
+    shown = "".join(Text.from_ansi(captured.get()).plain.split())
+    assert all(name + value in shown for name, value in values.items())
+
+
+def test_console_escapes_any_text() -> None:
+    with out.capture() as captured:
+        out.print("[/x] \x1b]0;title\x9b", make_table(["[/y]"], [[Text("\x1b[2J")]]))
+    assert not {"\x1b", "\x9b"} & set(captured.get())
+    assert "[/x]" in captured.get()
+
+
+@pytest.mark.unix
+@pytest.mark.parametrize("file_format", ["csv", "jsonl"])
+def test_data_in_a_terminal_is_escaped(
+    node: LoopbackNode, terminal: Callable[..., Terminal], file_format: str
+) -> None:
+    screen = terminal("watch", "sales", "-f", file_format, "-n", "1")
+    node.wait(subscriptions=1)
+    node.publish("sales", [{"item": "\x1b[2J\x9b"}])
+    screen.expect("\\u001b[2J\\u009b")
 
 
 def test_load_reports_results_and_errors(nervix: Nervix, tmp_path: Path) -> None:
