@@ -63,11 +63,12 @@ from nervix_ffi._results.outcome import (
     TransactionStatus,
 )
 from nervix_ffi._results.plan_step import PlanStep
-from nervix_ffi._results.submission import SubmissionOutcome
+from nervix_ffi._results.submission import RowCounts, SubmissionOutcome
 from nervix_ffi._runtime.write_buffer import FailedRows, WriterStats
 from nervix_ffi._sync.clock import Clock, ClockReading
 from nervix_ffi._sync.consumer import Consumer, Delivery
 from nervix_ffi._sync.execution import Execution
+from nervix_ffi._sync.in_flight import InFlight
 from nervix_ffi._sync.producer import Producer, Submission
 from nervix_ffi._sync.script import Plan
 from nervix_ffi._sync.session import Session, connect
@@ -182,6 +183,7 @@ __all__ = [
     "Gap",
     "Grant",
     "ImpactReport",
+    "InFlight",
     "IncompletePlanError",
     "InterruptedReadError",
     "InvalidArgumentError",
@@ -216,6 +218,7 @@ __all__ = [
     "RestoreStep",
     "RestoredDomain",
     "RestoredUsers",
+    "RowCounts",
     "RowRange",
     "Rows",
     "Schema",

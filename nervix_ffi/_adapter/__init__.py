@@ -13,8 +13,8 @@ no pointer ever reaches a library that did not create it.
 """
 
 # Importing a module registers its replacements.
-from nervix_ffi._adapter import batches, calls, clocks, connect, details, routing, sessions
+from nervix_ffi._adapter import batches, calls, clocks, connect, details, ledger, routing, sessions
 
-__all__ = ["batches", "calls", "clocks", "connect", "details", "sessions"]
+__all__ = ["batches", "calls", "clocks", "connect", "details", "ledger", "sessions"]
 
 routing.install()

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 _bundled_schema = lru_cache(maxsize=64)(batch_schema)
 
 
-@replacement
-def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: CData) -> Any:
+def to_stream(producer: CData, batch: CData) -> Any:
+    """Check a batch of the bundled library, and return its IPC stream and length."""
     # nx_producer_submit_ipc would leave these two checks to the server.
     expected = Owner("nx_schema", official.nx_schema_free)
     actual = Owner("nx_schema", bundled.nx_schema_free)
@@ -40,8 +40,7 @@ def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: 
         raise InvalidArgumentError(
             f"the batch has {rows} rows, and the limit is {max_rows}; split it, or use load()"
         )
-    stream = call_with_outputs(bundled.nx_batch_ipc, batch, out="uint8_t* size_t")
-    return official.nx_producer_submit_ipc(producer, *stream, token, submission)
+    return call_with_outputs(bundled.nx_batch_ipc, batch, out="uint8_t* size_t")
 
 
 @replacement

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Sized
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -19,10 +21,10 @@ from nervix_ffi._data.rows import collect_rows, convert_rows
 from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, require
-from nervix_ffi._native.owner import borrow
+from nervix_ffi._native.owner import Owner, borrow
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._text import printable_name
-from nervix_ffi.errors import InvalidArgumentError
+from nervix_ffi.errors import InvalidArgumentError, ProtocolError
 
 if TYPE_CHECKING:
     import pyarrow
@@ -117,6 +119,25 @@ class Batch(Table, RowContainer):
 
 #: The data for one batch: an Arrow table, a DataFrame, or rows as dicts or models.
 BatchData: TypeAlias = Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[RowLike]
+
+#: An Arrow IPC stream of one record batch, which is sent unchanged.
+IpcData: TypeAlias = bytes | bytearray | memoryview
+
+
+def is_ipc(data: object) -> bool:
+    """Return whether the data is raw bytes, including a ``pyarrow.Buffer``."""
+    arrow_buffer = getattr(sys.modules.get("pyarrow"), "Buffer", bytes)
+    return isinstance(data, (bytes, bytearray, memoryview, arrow_buffer))
+
+
+def count_batch_rows(schema: Schema, data: Batch | IpcData) -> int:
+    """Count the rows of a batch. A stream that does not match the schema has none."""
+    if isinstance(data, Batch):
+        return len(data)
+    batch = Owner("nx_batch", lib.nx_batch_release)
+    with ffi.from_buffer("uint8_t[]", data) as stream, suppress(ProtocolError):
+        check(lib.nxx_batch_from_ipc(schema._native, stream, len(stream), batch.address))
+    return int(lib.nx_batch_row_count(batch.pointer)) if batch else 0
 
 
 def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:

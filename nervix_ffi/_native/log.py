@@ -114,7 +114,12 @@ def _log_records(records: list[_Record], unlogged: list[_Record]) -> None:
             record = queue.popleft()
             prefix = "server notice: " if record["notice"] else ""
             level = getattr(logging, record["level"].upper())
-            _log_at(record["unix_millis"], level, one_line(prefix + record["message"]))
+            _log_at(
+                record["unix_millis"],
+                level,
+                one_line(prefix + record["message"]),
+                record["batches"],
+            )
     finally:
         unlogged.extend(queue)
 
@@ -123,10 +128,12 @@ def _log_rest(session: CData, unlogged: list[_Record]) -> None:
     _log_records(_take_records(session), unlogged)
 
 
-def _log_at(unix_millis: int, level: int, message: str) -> None:
+def _log_at(unix_millis: int, level: int, message: str, extra: dict[str, int] | None) -> None:
     """Log a record with the time of its event instead of the current time."""
     if logger.isEnabledFor(level):
-        record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (message,), None)
+        record = logger.makeRecord(
+            logger.name, level, __file__, 0, "%s", (message,), None, extra=extra
+        )
         record.relativeCreated += unix_millis - record.created * 1000
         record.created, record.msecs = unix_millis / 1000, unix_millis % 1000
         logger.handle(record)

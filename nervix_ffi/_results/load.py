@@ -6,16 +6,13 @@ import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import chain, pairwise
-from typing import TYPE_CHECKING, BinaryIO, Literal, Protocol, TypeAlias
+from typing import BinaryIO, Literal, Protocol, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter
 from nervix_ffi._data.models import RowLike
-from nervix_ffi._results.submission import SubmissionOutcome
+from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, status_of
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.errors import InvalidArgumentError
-
-if TYPE_CHECKING:
-    from nervix_ffi._runtime.tracker import Ticket
 
 #: One item of an iterable source: a row or a table.
 LoadItem: TypeAlias = RowLike | ArrowArrayExporter | ArrowStreamExporter
@@ -44,12 +41,10 @@ LoadSource: TypeAlias = (
 
 Resend: TypeAlias = Collection[Literal["failed", "unknown"]]
 
+#: The number of recorded batches at which adjacent ones are first merged.
+_MIN_MERGE = 64
+
 _NOT_SENT = SubmissionOutcome(SubmissionResult.NOT_ADMITTED, "the load ended before it was sent")
-_STATUSES: dict[int, str] = {
-    SubmissionResult.COMPLETED: "processed",
-    SubmissionResult.NOT_ADMITTED: "not_admitted",
-    SubmissionResult.PROCESSING_FAILED: "failed",
-}
 
 
 @dataclass(frozen=True)
@@ -63,7 +58,7 @@ class RowRange:
     Attributes:
         first: The number of the first row, counted from 0.
         count: The number of rows.
-        outcome: The outcome of their batch, or None if it has not arrived.
+        outcome: The outcome of their batch, or None if the load ended without it.
     """
 
     first: int
@@ -77,7 +72,7 @@ class RowRange:
 
     @property
     def _status(self) -> str:
-        return _STATUSES.get(self.outcome.result, "unknown") if self.outcome else "unknown"
+        return status_of(self.outcome)
 
     def __str__(self) -> str:
         return f"rows {self.first} to {self.stop - 1}: {self.outcome or 'no outcome has arrived'}"
@@ -94,8 +89,7 @@ class LoadResult:
     Pass it to ``Producer.load`` as ``resume`` to send the remaining rows. Results can be pickled,
     and those of different sources can be totalled with ``+`` or ``sum``.
 
-    Batches that an interrupted load left in flight are ``unknown`` until their outcome arrives.
-    The result then reflects it, for example once the producer's block has ended.
+    A result never changes. Batches that an interrupted load left in flight stay ``unknown``.
 
     Args:
         ranges: The rows and their outcomes.
@@ -108,20 +102,22 @@ class LoadResult:
     ) -> None:
         self.skipped = skipped
         self.interrupted = interrupted
-        self._ranges = list(ranges)
-        self._tickets: dict[Ticket, range] = {}
-        #: Ranges of the resumed load that this one is to send again.
-        self._resending: list[RowRange] = []
+        self._ranges = _merge(ranges)
 
     @property
     def ranges(self) -> list[RowRange]:
-        """All rows in source order. Adjacent processed batches form one range."""
-        return _merge([*self._ranges, *chain(*map(self._to_ranges, self._tickets))])
+        """All rows in source order. Adjacent completed batches form one range."""
+        return list(self._ranges)
 
     @property
     def rows(self) -> int:
-        """The number of rows that were processed."""
-        return sum(rows.count for rows in self._select("processed"))
+        """The number of rows that were completed."""
+        return sum(rows.count for rows in self._select("completed"))
+
+    @property
+    def counts(self) -> RowCounts:
+        """The number of rows with each outcome."""
+        return sum((RowCounts._of(rows.outcome, rows.count) for rows in self._ranges), RowCounts())
 
     @property
     def not_admitted(self) -> list[RowRange]:
@@ -135,13 +131,13 @@ class LoadResult:
 
     @property
     def unknown(self) -> list[RowRange]:
-        """Rows that may or may not have been processed."""
+        """Rows that were sent and have no known outcome. They may have had effects."""
         return self._select("unknown")
 
     @property
     def completed(self) -> bool:
-        """Whether the load reached the end of its source and every row was processed."""
-        return not self.interrupted and all(rows._status == "processed" for rows in self.ranges)
+        """Whether the load reached the end of its source and every row was completed."""
+        return not self.interrupted and all(rows._status == "completed" for rows in self.ranges)
 
     @property
     def resume_offset(self) -> int | None:
@@ -176,66 +172,100 @@ class LoadResult:
         return f"<LoadResult: {'; '.join(str(self).splitlines())}>"
 
     def __str__(self) -> str:
-        lines = [f"{_count_rows(self.rows)} processed"]
+        lines = [f"{_count_rows(self.rows)} completed"]
         for ranges, status in (
             (self.not_admitted, "not admitted"),
             (self.failed, "in failed batches"),
-            (self.unknown, "possibly processed"),
+            (self.unknown, "possibly completed"),
         ):
             if ranges:
                 count = _count_rows(sum(rows.count for rows in ranges))
                 lines.append(f"{count} {status}, starting with {ranges[0]}")
         return "\n".join(lines)
 
-    def _count_failures(self) -> int:
-        """Count the finished ranges that were not processed."""
-        return sum(rows._status != "processed" for rows in self._ranges)
-
     def _select(self, status: str) -> list[RowRange]:
         return [rows for rows in self.ranges if rows._status == status]
 
-    def _to_ranges(self, ticket: Ticket) -> list[RowRange]:
-        """Return a batch's rows. A refused resend leaves failed and unknown rows as they were."""
-        rows, outcome = self._tickets[ticket], ticket.outcome
-        ranges, offset = [], rows.start
-        if outcome and outcome.result == SubmissionResult.NOT_ADMITTED:
-            for earlier in self._resending:
-                first, stop = max(earlier.first, offset), min(earlier.stop, rows.stop)
-                if first < stop and earlier._status != "not_admitted":
-                    ranges.append(RowRange(offset, first - offset, outcome))
-                    ranges.append(RowRange(first, stop - first, earlier.outcome))
-                    offset = stop
-        ranges.append(RowRange(offset, rows.stop - offset, outcome))
-        return [part for part in ranges if part.count]
 
-    def _fold(self) -> bool:
-        """Replace finished tickets by ranges to bound memory. Return whether there were any."""
-        done = {ticket: self._to_ranges(ticket) for ticket in self._tickets if ticket.outcome}
-        if done:
-            # One assignment, so that Ctrl-C cannot leave a batch in both or in neither.
-            self._ranges, self._tickets = (
-                _merge([*self._ranges, *chain(*done.values())]),
-                {ticket: rows for ticket, rows in self._tickets.items() if ticket not in done},
-            )
-        return bool(done)
+class LoadRecord:
+    """The rows of a load while it runs.
 
-    def _finish(self, position: int) -> None:
-        """Account for rows that were to be resent, or were read, but were never submitted."""
-        self._tickets = {ticket: rows for ticket, rows in self._tickets.items() if ticket.submitted}
+    A batch is recorded as unknown before it is submitted, and each later change is one assignment.
+    Wherever Ctrl-C arrives, a batch that was sent therefore never counts as not admitted.
+    """
+
+    def __init__(self, skip: int, resume: LoadResult | None, resend: Resend) -> None:
+        resume = _check_resume(skip, resume, resend)
+        self._skipped = resume.skipped
+        #: Ranges of the resumed load that this one is to send again.
+        self._resending: list[RowRange] = []
+        self._kept: list[RowRange] = []
+        for rows in resume.ranges:
+            again = rows._status in ("not_admitted", *resend)
+            (self._resending if again else self._kept).append(rows)
+        #: The batches of this load, by their first row.
+        self._sent: dict[int, RowRange] = {}
+        self._merge_at = _MIN_MERGE
+        prefix = RowRange(0, resume.skipped, None)
+        #: The rows that the load must not send (P-5).
+        self.skip = [range(rows.first, rows.stop) for rows in (prefix, *self._kept) if rows.count]
+        #: The rows that were skipped or have an outcome.
+        self.done = sum(map(len, self.skip))
+
+    def add(self, rows: range) -> None:
+        """Record a batch that is about to be submitted."""
+        self._sent[rows.start] = RowRange(rows.start, len(rows), None)
+
+    def remove(self, rows: range) -> None:
+        """Forget a batch that was not submitted after all."""
+        self._sent.pop(rows.start, None)
+
+    def resolve(self, finished: Iterable[tuple[range, SubmissionOutcome]]) -> None:
+        """Record the outcomes of batches."""
+        for rows, outcome in finished:
+            self._sent[rows.start] = RowRange(rows.start, len(rows), outcome)
+            self.done += len(rows)
+        if len(self._sent) >= self._merge_at:  # Bounds the memory of an endless source.
+            self._sent = {rows.first: rows for rows in _merge(self._sent.values())}
+            self._merge_at = _MIN_MERGE + 2 * len(self._sent)
+
+    def failures(self) -> list[SubmissionOutcome]:
+        """Return the outcomes of this load's batches that were not completed, in source order."""
+        outcomes = (rows.outcome for rows in _merge(self._sent.values()))
+        return [outcome for outcome in outcomes if outcome and not outcome.completed]
+
+    def result(self, position: int, *, interrupted: bool = False) -> LoadResult:
+        """Account for every row before ``position``, and for all rows of the resumed load."""
+        ranges = [*self._kept, *chain.from_iterable(map(self._split, self._sent.values()))]
+        # Rows that were to be resent, or were read, but were never submitted.
         for candidates in (self._resending, [RowRange(0, position, _NOT_SENT)]):
-            covered = self.ranges
+            covered = _merge(ranges)
             for rows in candidates:
-                offset = max(rows.first, self.skipped)
+                offset = max(rows.first, self._skipped)
                 for other in [*covered, RowRange(rows.stop, 0, None)]:
                     if (count := min(other.first, rows.stop) - offset) > 0:
-                        self._ranges.append(RowRange(offset, count, rows.outcome))
+                        ranges.append(RowRange(offset, count, rows.outcome))
                     offset = max(offset, other.stop)
+        return LoadResult(ranges, self._skipped, interrupted)
+
+    def _split(self, rows: RowRange) -> list[RowRange]:
+        """Return a batch's rows. A refused resend leaves failed and unknown rows as they were."""
+        ranges = []
+        offset = rows.first
+        if rows._status == "not_admitted":
+            for earlier in self._resending:
+                first = max(earlier.first, offset)
+                stop = min(earlier.stop, rows.stop)
+                if first < stop and earlier._status != "not_admitted":
+                    ranges.append(RowRange(offset, first - offset, rows.outcome))
+                    ranges.append(RowRange(first, stop - first, earlier.outcome))
+                    offset = stop
+        ranges.append(RowRange(offset, rows.stop - offset, rows.outcome))
+        return [part for part in ranges if part.count]
 
 
-def plan_load(
-    skip: int, resume: LoadResult | None, resend: Resend
-) -> tuple[LoadResult, list[range]]:
-    """Return the result that a load starts with, and the rows that it must not send (P-5)."""
+def _check_resume(skip: int, resume: LoadResult | None, resend: Resend) -> LoadResult:
+    """Validate the arguments of a load, and return the result that it starts from."""
     if not isinstance(skip, int):
         raise TypeError(f"skip must be a number of rows, not {type(skip).__name__}; see resume=")
     if skip < 0:
@@ -245,27 +275,22 @@ def plan_load(
     if resume is None:
         if resend:
             raise InvalidArgumentError("resend needs the earlier result; pass it as resume=")
-        resume = LoadResult(skipped=skip)
-    elif not isinstance(resume, LoadResult):
+        return LoadResult(skipped=skip)
+    if not isinstance(resume, LoadResult):
         raise TypeError(f"resume must be a LoadResult, not {type(resume).__name__}")
-    elif skip not in (0, resume.skipped):
+    if skip not in (0, resume.skipped):
         raise InvalidArgumentError("skip differs from that of the resumed load; leave it out")
-    prefix, ranges = RowRange(0, resume.skipped, None), resume.ranges
-    if any(before.stop > after.first for before, after in pairwise([prefix, *ranges])):
+    ranges = [RowRange(0, resume.skipped, None), *resume.ranges]
+    if any(before.stop > after.first for before, after in pairwise(ranges)):
         raise InvalidArgumentError("a sum of results cannot be resumed; resume each source's own")
-    result = LoadResult(skipped=resume.skipped)
-    for rows in ranges:
-        again = rows._status in ("not_admitted", *resend)
-        (result._resending if again else result._ranges).append(rows)
-    skipped = [range(rows.first, rows.stop) for rows in (prefix, *result._ranges) if rows.count]
-    return result, skipped
+    return resume
 
 
-def _merge(ranges: list[RowRange]) -> list[RowRange]:
+def _merge(ranges: Iterable[RowRange]) -> list[RowRange]:
     merged: list[RowRange] = []
     for rows in sorted(ranges, key=lambda rows: rows.first):
         last = merged[-1] if merged else None
-        if last and last.stop == rows.first and last._status == rows._status == "processed":
+        if last and last.stop == rows.first and last._status == rows._status == "completed":
             merged[-1] = RowRange(last.first, last.count + rows.count, rows.outcome)
         else:
             merged.append(rows)

@@ -1,4 +1,4 @@
-"""The outcome of a submitted batch."""
+"""The outcome of a submitted batch, and rows counted by outcome."""
 
 from __future__ import annotations
 
@@ -68,6 +68,60 @@ class SubmissionOutcome:
         )
 
 
+_COMPLETED = SubmissionOutcome(SubmissionResult.COMPLETED)
+
+_COUNTED_AS: dict[int, str] = {
+    SubmissionResult.COMPLETED: "completed",
+    SubmissionResult.NOT_ADMITTED: "not_admitted",
+    SubmissionResult.PROCESSING_FAILED: "failed",
+}
+
+
+def status_of(outcome: SubmissionOutcome | None) -> str:
+    """Return the attribute of ``RowCounts`` that counts an outcome."""
+    return _COUNTED_AS.get(outcome.result, "unknown") if outcome else "unknown"
+
+
+@dataclass(frozen=True)
+class RowCounts:
+    """Rows, counted by the outcome of their batch. Counts can be added (guide: "Producers").
+
+    >>> print(nervix_ffi.RowCounts(completed=5) + nervix_ffi.RowCounts(completed=1, failed=2))
+    6 completed, 0 not admitted, 2 failed, 0 unknown
+
+    Attributes:
+        completed: Rows whose batch the graph completed.
+        not_admitted: Rows that were refused or never sent. They had no effect.
+        failed: Rows whose batch failed in the graph, possibly after some effects.
+        unknown: Rows that were sent and may have had effects.
+    """
+
+    completed: int = 0
+    not_admitted: int = 0
+    failed: int = 0
+    unknown: int = 0
+
+    def __add__(self, other: RowCounts) -> RowCounts:
+        if not isinstance(other, RowCounts):
+            return NotImplemented
+        return RowCounts(
+            self.completed + other.completed,
+            self.not_admitted + other.not_admitted,
+            self.failed + other.failed,
+            self.unknown + other.unknown,
+        )
+
+    def __str__(self) -> str:
+        return (
+            f"{self.completed} completed, {self.not_admitted} not admitted, "
+            f"{self.failed} failed, {self.unknown} unknown"
+        )
+
+    @staticmethod
+    def _of(outcome: SubmissionOutcome | None, rows: int) -> RowCounts:
+        return RowCounts(**{status_of(outcome): rows})
+
+
 _FAILURES: dict[int, type[BatchFailed]] = {
     SubmissionResult.NOT_ADMITTED: NotAdmitted,
     SubmissionResult.PROCESSING_FAILED: ProcessingFailed,
@@ -80,6 +134,28 @@ def to_exception(
 ) -> BatchFailed:
     """Build the exception for ``count`` failed batches from the outcome of the first."""
     return _FAILURES.get(outcome.result, BatchFailed)(outcome, submissions, count)
+
+
+def read_submission(submission: CData) -> SubmissionOutcome | None:
+    """Copy the outcome of an nxx_submission, or return None if it has not arrived."""
+    number = lib.nxx_submission_result(submission)
+    if number == SubmissionResult.COMPLETED:
+        return _COMPLETED
+    if not number:
+        return None
+    result = enum_or_int(SubmissionResult, number)
+    cause, defect, message = call_with_outputs(
+        lib.nxx_submission_failure, submission, out="int32_t int32_t text"
+    )
+    details: dict[str, Any] = {}
+    if result == SubmissionResult.NOT_ADMITTED:
+        details["refusal"] = enum_or_int(SubmissionRefusal, cause)
+        details["defect"] = enum_or_int(BatchDefect, defect) if defect else None
+    elif result == SubmissionResult.PROCESSING_FAILED:
+        details["failure"] = enum_or_int(ProcessingFailure, cause)
+    elif result == SubmissionResult.OUTCOME_UNKNOWN:
+        details["uncertainty"] = enum_or_int(SubmissionUncertainty, cause)
+    return SubmissionOutcome(result, message, **details)
 
 
 def read_submission_outcome(outcome: CData) -> SubmissionOutcome:

@@ -14,9 +14,11 @@ from weakref import WeakSet
 
 from nervix_ffi._native.log import logger
 from nervix_ffi._results.submission import SubmissionOutcome, to_exception
-from nervix_ffi._runtime.tracker import LOG_INTERVAL_S, MAX_LISTED, Ticket
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.errors import ClosedError, Error
+
+MAX_LISTED = 100
+LOG_INTERVAL_S = 10.0
 
 
 @dataclass(frozen=True)
@@ -74,7 +76,7 @@ class Waiters(set[Callable[[], object]]):
 class Chunk:
     """The rows of one batch."""
 
-    __slots__ = ("due", "outcome", "rows", "size", "ticket", "waiters")
+    __slots__ = ("due", "outcome", "refused", "rows", "size", "ticket", "waiters")
 
     def __init__(self, row: Any, size: int, due: float) -> None:
         #: Emptied once the outcome has been reported.
@@ -82,7 +84,8 @@ class Chunk:
         self.size = size
         #: The monotonic time at which to send the batch.
         self.due = due
-        self.ticket = Ticket(ignored=True)
+        self.ticket: Any = None
+        self.refused: SubmissionOutcome | None = None
         self.outcome: SubmissionOutcome | None = None
         self.waiters = Waiters()
 

@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.row_encoder import RowEncoder
 from nervix_ffi._native.deadline import POLL_INTERVAL_S, CancelToken, Deadline
+from nervix_ffi._native.handle import TOKEN
+from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._results.submission import SubmissionOutcome, to_exception
+from nervix_ffi._results.submission import SubmissionOutcome, read_submission, to_exception
 from nervix_ffi._runtime.concurrency import Wakeup, Worker, call_back, check_callback
-from nervix_ffi._runtime.tracker import EXIT_FLUSH_TIMEOUT_S, exit_flush_timeout
+from nervix_ffi._runtime.shutdown import EXIT_FLUSH_TIMEOUT_S, exit_flush_timeout
 from nervix_ffi._runtime.write_buffer import Chunk, FailedRows, Waiters, WriteBuffer, WriterStats
 from nervix_ffi._text import printable_name
 from nervix_ffi.enums import SubmissionResult
@@ -314,7 +316,8 @@ class Writer:
             self._send(self._buffer.unsent[0])
 
     def _send(self, chunk: Chunk) -> None:
-        buffer, ticket = self._buffer, chunk.ticket
+        buffer = self._buffer
+        ticket = chunk.ticket = self.producer._ledger.new_submission()
         # The batch keeps growing during both waits.
         while len(buffer.sent) >= self._max_sent:
             _wait(lambda: len(buffer.sent) < self._max_sent, buffer.waiters, 1)
@@ -330,11 +333,12 @@ class Writer:
         except Exception as error:
             if isinstance(error, (ClosedError, ReopenRequiredError)):
                 buffer.refuse_writes(copy.copy(error))
-            if not ticket.submitted:
+            if not lib.nxx_submission_identity(ticket):
                 message = f"it was not sent: {error}"
-                ticket.outcome = SubmissionOutcome(SubmissionResult.NOT_ADMITTED, message)
+                chunk.refused = SubmissionOutcome(SubmissionResult.NOT_ADMITTED, message)
         finally:
-            if ticket.submitted or ticket.outcome:
+            lib.nxx_submission_dismiss(ticket)
+            if lib.nxx_submission_identity(ticket) or chunk.refused:
                 with buffer.lock:
                     buffer.sent.append(buffer.unsent.popleft())
                 buffer.waiters.wake()
@@ -344,16 +348,16 @@ class Writer:
         while self._has_work(self._reporter, sent):
             oldest, deadline = sent[0], Deadline(OVERTAKE_INTERVAL_S, self._aborted)
             try:
-                self.producer._wait_for(oldest.ticket, deadline)
+                if not oldest.refused:
+                    self.producer._wait(oldest.ticket, lib.nxx_submission_wait, deadline, TOKEN)
             except Error as error:
-                self.producer._tracker.collect()
-                if not (isinstance(error, DeadlineError) or oldest.ticket.outcome):
+                if not (isinstance(error, DeadlineError) or read_submission(oldest.ticket)):
                     message = "the writer was closed before the outcome arrived"
                     unknown = SubmissionOutcome(SubmissionResult.OUTCOME_UNKNOWN, message)
                     self._report(oldest, unknown)
             for chunk in sent.copy():
-                if chunk.ticket.outcome is not None:
-                    self._report(chunk, chunk.ticket.outcome)
+                if outcome := chunk.refused or read_submission(chunk.ticket):
+                    self._report(chunk, outcome)
 
     def _report(self, chunk: Chunk, outcome: SubmissionOutcome) -> None:
         chunk.outcome, failure = outcome, None

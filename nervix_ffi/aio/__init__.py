@@ -12,6 +12,7 @@ losing data.
 from nervix_ffi.aio._clock import Clock, ClockReading
 from nervix_ffi.aio._consumer import Consumer, Delivery
 from nervix_ffi.aio._execution import Execution
+from nervix_ffi.aio._in_flight import InFlight
 from nervix_ffi.aio._producer import Producer, Submission
 from nervix_ffi.aio._script import Plan
 from nervix_ffi.aio._session import Session, connect
@@ -25,6 +26,7 @@ __all__ = [
     "Consumer",
     "Delivery",
     "Execution",
+    "InFlight",
     "Plan",
     "Producer",
     "Receipt",

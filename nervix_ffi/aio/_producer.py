@@ -4,48 +4,42 @@ from __future__ import annotations
 
 import asyncio
 import time
-import weakref
 from collections.abc import AsyncIterable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.batch import Batch, BatchData, to_batch
+from nervix_ffi._data.batch import Batch, BatchData, IpcData, is_ipc, to_batch
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._files.batches import count_rows, iter_batches
 from nervix_ffi._files.options import ReadOptions
-from nervix_ffi._native.deadline import MIN_WAIT_S, POLL_INTERVAL_S, CancelToken, Deadline
+from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._results.load import LoadItem, LoadResult, LoadSource, Resend, plan_load
-from nervix_ffi._results.submission import SubmissionOutcome, to_exception
-from nervix_ffi._runtime.tracker import (
-    EXIT_FLUSH_TIMEOUT_S,
-    LOG_INTERVAL_S,
-    SubmissionTracker,
-    Ticket,
-    exit_flush_timeout,
-)
+from nervix_ffi._native.marshal import check as check_error
+from nervix_ffi._pickling import Uncopyable
+from nervix_ffi._results.load import LoadItem, LoadRecord, LoadResult, LoadSource, Resend
+from nervix_ffi._results.submission import SubmissionOutcome, read_submission, to_exception
+from nervix_ffi._runtime import shutdown
+from nervix_ffi._runtime.ledger import Ledger, read_failures
 from nervix_ffi._runtime.write_buffer import FailedRows
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._concurrency import (
     BatchReader,
-    Wakeup,
     call_back,
     check_callback,
     convert,
-    sleep,
     to_thread,
 )
 from nervix_ffi.aio._endpoint import Endpoint
+from nervix_ffi.aio._in_flight import InFlight
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.aio._writer import Writer
 from nervix_ffi.enums import Admission, EndpointState
 from nervix_ffi.errors import (
-    CancelledError,
+    BatchFailed,
     ClosedError,
-    DeadlineError,
     Error,
     InvalidArgumentError,
     ReopenRequiredError,
@@ -56,7 +50,8 @@ if TYPE_CHECKING:
 
     from nervix_ffi._ffi import CData
 
-MIN_POLL_INTERVAL_S = 0.005
+#: The shortest time between two warnings that a load continues after failures.
+LOAD_WARNING_INTERVAL_S = 10.0
 
 
 class Producer(Endpoint):
@@ -80,9 +75,9 @@ class Producer(Endpoint):
         self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
     ) -> None:
         super().__init__(session, domain, name, pointer, reopen=reopen)
-        self._tracker = SubmissionTracker(printable_name(f"{domain}.{name}"))
+        self._ledger = Ledger(self._handle, printable_name(f"{domain}.{name}"))
         self._writers: set[Writer] = set()
-        weakref.finalize(self, self._tracker.finalize)
+        self._finalizer = shutdown.track(self, self._ledger)
 
     async def __aenter__(self) -> Producer:
         return self
@@ -91,11 +86,11 @@ class Producer(Endpoint):
         if kind is None:
             await self.close()
         elif not self._handle.closed:
-            await self._abort(EXIT_FLUSH_TIMEOUT_S)
+            await self._abort(shutdown.EXIT_FLUSH_TIMEOUT_S)
 
     async def submit(
         self,
-        data: BatchData,
+        data: BatchData | IpcData,
         *,
         cast: bool = False,
         timeout: float | None = None,
@@ -108,7 +103,8 @@ class Producer(Endpoint):
 
         Args:
             data: An Arrow table, a DataFrame, a Batch, or one dict per row. It is copied. To retry
-                with data that can be read only once, convert it with ``batch`` first.
+                with data that can be read only once, convert it with ``batch`` first. Bytes are
+                sent unchanged as an Arrow IPC stream of one batch, which the server validates.
             cast: Convert columns of other types, if no value changes.
             timeout: Seconds to wait for credit. None waits as long as the backpressure lasts.
             cancel: A token that ends the wait.
@@ -121,43 +117,24 @@ class Producer(Endpoint):
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        batch = await convert(partial(self.batch, cast=cast), data)
-        ticket, deadline = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
-        await self._submit(ticket, batch, deadline)
-        return Submission(self, ticket)
-
-    async def submit_ipc(
-        self, ipc: object, *, timeout: float | None = None, cancel: CancelToken | None = None
-    ) -> Submission:
-        """Like ``submit``, but send an Arrow IPC stream unchanged. The server validates it.
-
-        Args:
-            ipc: A stream of one record batch, as bytes or any other buffer.
-            timeout: Seconds to wait for credit. None waits as long as the backpressure lasts.
-            cancel: A token that ends the wait.
-
-        Returns:
-            The submission, whose ``result`` waits for the outcome.
-        """
-        await asyncio.sleep(0)  # A loop of submits must let other tasks run.
-        with ffi.from_buffer("uint8_t[]", ipc) as data:
-            ticket, deadline = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
-            await self._submit(ticket, data, deadline)
-        return Submission(self, ticket)
+        submission = await self._start(data, cast, timeout, cancel)
+        if shutdown.started:
+            shutdown.finish(self._ledger)
+        return submission
 
     async def send(
         self,
-        data: BatchData,
+        data: BatchData | IpcData,
         *,
         cast: bool = False,
         check: bool = True,
         timeout: float | None = None,
         cancel: CancelToken | None = None,
     ) -> SubmissionOutcome:
-        """Send one batch and wait until the graph has processed it.
+        """Send one batch and wait until the graph has completed it.
 
         Args:
-            data: An Arrow table, a DataFrame, a Batch, or one dict per row.
+            data: Anything that ``submit`` accepts. For more than one batch, use ``load``.
             cast: Convert columns of other types, if no value changes.
             check: If false, return a failed outcome instead of raising BatchFailed.
             timeout: Seconds to wait for credit and for the outcome. None waits forever.
@@ -172,7 +149,7 @@ class Producer(Endpoint):
             DeadlineError: If ``error.submission`` is set, the batch is in flight. Do not resend it.
         """
         deadline = Deadline(timeout, cancel)
-        submission = await self.submit(data, cast=cast, timeout=timeout, cancel=cancel)
+        submission = await self._start(data, cast, timeout, cancel)
         return await submission.result(timeout=deadline.remaining(), cancel=cancel, check=check)
 
     def writer(
@@ -228,6 +205,7 @@ class Producer(Endpoint):
         resend: Resend = (),
         ordered: bool = False,
         cast: bool = True,
+        check: bool = True,
         progress: Callable[[int, int | None], object] | None = None,
         timeout: float | None = None,
         cancel: CancelToken | None = None,
@@ -239,10 +217,10 @@ class Producer(Endpoint):
         >>> async with session.open_producer("till") as producer:
         ...     result = await producer.load(rows)
         >>> print(result)
-        10000 rows were processed
+        10000 rows were completed
 
-        A failed batch raises nothing: it is logged and listed in the result. Any exception that
-        ends the load, including one from the source, carries the result as ``load_result``.
+        A failed batch does not stop the load, which raises after it has sent the whole source.
+        Any exception, including one from the source, carries the result as ``load_result``.
 
         Args:
             source: A file, folder, glob or URL; a DataFrame, LazyFrame, Dataset or other Arrow
@@ -255,6 +233,7 @@ class Producer(Endpoint):
                 repeat their effects (Client manual, P-5).
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert columns of other types, if no value changes.
+            check: If false, return the result instead of raising BatchFailed.
             progress: Called as ``progress(done, total)`` with the rows that were skipped or have
                 an outcome. ``total`` is None if the source must be read to count its rows.
             timeout: Seconds for the whole load. None waits forever.
@@ -265,45 +244,59 @@ class Producer(Endpoint):
             The outcome of every row, including those of the load that was resumed.
 
         Raises:
+            BatchFailed: Rows that this call sent were not completed.
             DataError: A row is malformed or does not fit ``schema``. Earlier rows may be sent.
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         deadline = Deadline(timeout, cancel)
-        result, skipped = plan_load(skip, resume, resend)
-        reader = self._open_source(source, skipped, cast, options)
-        log_at, logged = time.monotonic() + LOG_INTERVAL_S, result._count_failures()
+        record = LoadRecord(skip, resume, resend)
+        batches: InFlight[range] = InFlight(self)
+        reader = self._open_source(source, record.skip, cast, options)
+        warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
+        has_new_failures = False
 
-        async def report_progress() -> None:
-            nonlocal log_at, logged
-            self._tracker.collect()
-            if result._fold() and progress is not None:
-                done = result.skipped + sum(rows.count for rows in result._ranges)
-                await call_back(progress, done, total)
-            if time.monotonic() >= log_at and (failures := result._count_failures()) > logged:
-                log_at, logged = time.monotonic() + LOG_INTERVAL_S, failures
-                logger.warning("%r: the load continues after failed batches: %s", self, result)
+        async def collect(*, wait: bool) -> None:
+            nonlocal warn_at, has_new_failures
+            if wait:
+                finished = [await batches.next(timeout=deadline.remaining(), cancel=cancel)]
+            else:
+                finished = batches.poll()
+            record.resolve(finished)
+            if finished and progress is not None:
+                await call_back(progress, record.done, total)
+            has_new_failures |= not all(outcome.completed for _, outcome in finished)
+            if has_new_failures and time.monotonic() >= warn_at:
+                warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
+                has_new_failures = False
+                logger.warning("%r: the load continues after failures: %s", self, batches.counts)
 
         try:
             total = await _progress_total(progress, source, options)
             while (item := await reader.read(deadline)) is not None:
                 first, batch = item
-                ticket = Ticket(ignored=True)
-                result._tickets[ticket] = range(first, first + len(batch))
-                await self._submit(ticket, batch, deadline)
-                if ordered:
-                    await self._wait_for(ticket, deadline)
-                await report_progress()
-            for ticket in list(result._tickets):
-                await self._wait_for(ticket, deadline)
-                await report_progress()
+                rows = range(first, first + len(batch))
+                before = len(batches)
+                try:
+                    record.add(rows)
+                    await batches.submit(batch, rows, timeout=deadline.remaining(), cancel=cancel)
+                except BaseException:
+                    if len(batches) == before:
+                        record.remove(rows)
+                    raise
+                await collect(wait=ordered)
+            while batches:
+                await collect(wait=True)
+            result = record.result(reader.position)
+            failures = record.failures()
         except BaseException as error:
-            await self._interrupt_load(error, result, reader, deadline)
+            await self._interrupt_load(error, record, batches, reader, deadline)
             raise
-        result._finish(reader.position)
-        if not result.completed:
-            logger.warning("%r: %s", self, result)
+        if check and failures:
+            failure = to_exception(failures[0], count=len(failures))
+            failure.load_result = result
+            raise failure
         return result
 
     async def validate(
@@ -341,7 +334,7 @@ class Producer(Endpoint):
             DeadlineError: The timeout expired.
         """
         deadline, rows = Deadline(timeout, cancel), 0
-        _, skipped = plan_load(skip, None, ())
+        skipped = LoadRecord(skip, None, ()).skip
         total = await _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
         try:
@@ -354,26 +347,33 @@ class Producer(Endpoint):
         return rows
 
     async def _interrupt_load(
-        self, error: BaseException, result: LoadResult, reader: BatchReader, deadline: Deadline
+        self,
+        error: BaseException,
+        record: LoadRecord,
+        batches: InFlight[range],
+        reader: BatchReader,
+        deadline: Deadline,
     ) -> None:
         """Stop reading, wait briefly for the batches in flight, and give the error the result."""
-        result.interrupted = True
-        _attach_result(error, result)
-        seconds = EXIT_FLUSH_TIMEOUT_S
+        seconds = shutdown.EXIT_FLUSH_TIMEOUT_S
         if isinstance(error, InvalidArgumentError):
             # The caller will fix the value and resume, which needs every outcome.
             seconds = max(seconds, min(self.policy.ack_timeout_ns / 1e9, deadline.remaining()))
-        flush = Deadline(seconds, None if deadline.expired else deadline.cancel)
+        cancel = None if deadline.expired else deadline.cancel
+        raised = [error]
         try:
             await reader.close()
             with suppress(Error):
-                await self._drain(list(result._tickets), flush)
+                record.resolve(await batches.close(seconds, cancel=cancel))
         except BaseException as interruption:
-            _attach_result(interruption, result)
+            raised.append(interruption)
+            record.resolve(await batches.close(0))
             raise
         finally:
-            result._finish(reader.position)
-            self._tracker.collect()
+            result = record.result(reader.position, interrupted=True)
+            while raised:
+                # Bypasses __setattr__, because the source may raise a frozen dataclass.
+                BaseException.__setattr__(raised.pop(), "load_result", result)
             if result.ranges:
                 logger.warning("%r: the load was interrupted: %s", self, result)
 
@@ -408,14 +408,16 @@ class Producer(Endpoint):
             cancel: A token that ends the wait.
 
         Raises:
-            BatchFailed: Batches failed, and neither ``result`` nor an earlier flush reported them.
+            BatchFailed: A batch that this call waited for failed, or an earlier one did and neither
+                ``result`` nor another flush has reported it.
             DeadlineError: The timeout expired. The batches stay in flight.
         """
         deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+        flush = self._ledger.begin_flush()
         for writer in self._writers.copy():
             await writer._drain(deadline)
-        await self._drain(self._tracker.in_flight(), deadline)
-        self._raise_failures()
+        await self._wait(flush, lib.nxx_flush_wait, deadline, TOKEN)
+        self._raise_failures(flush)
 
     async def close(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -430,22 +432,29 @@ class Producer(Endpoint):
             cancel: A token that ends the wait.
 
         Raises:
-            BatchFailed: Batches failed, and neither ``result`` nor a flush reported them.
+            BatchFailed: Batches failed, as in ``flush``.
             DeadlineError: The timeout expired.
         """
         deadline = Deadline(timeout, cancel)
+        if self._ledger.is_inherited:  # Its batches belong to the parent process.
+            self._handle.close()
+            return
         try:
+            flush = self._ledger.begin_flush()
             for writer in self._writers.copy():
                 await writer._close(deadline)
-            await self._drain(self._tracker.in_flight(), deadline)
+            await self._drain(deadline)
             await self._close(deadline)
-            # Other tasks may have submitted during the flush.
-            await self._drain(self._tracker.in_flight(), deadline)
+            await self._drain(deadline)  # Other tasks may have submitted during the flush.
         except BaseException as error:
-            await self._abort(min(exit_flush_timeout(error), deadline.remaining()))
+            await self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise
-        self._tracker.stop_timer()
-        self._raise_failures()
+        try:
+            self._raise_failures(flush)
+        except BatchFailed:
+            self._stop_reporting()
+            raise
+        self._stop_reporting()
 
     def pending(self) -> list[Submission]:
         """List the batches that still need attention. This also works after ``close``.
@@ -453,91 +462,65 @@ class Producer(Endpoint):
         Returns:
             The batches in flight and the first 100 unreported failures, ordered by identity.
         """
-        self._tracker.collect()
-        tickets = sorted(self._tracker.pending(), key=lambda ticket: ticket.identity)
-        return [Submission(self, ticket) for ticket in tickets]
+        self._deliver()
+        return [Submission(self, pointer) for pointer in self._ledger.pending()]
 
     @property
     def admission(self) -> Admission | int:
         """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
         return enum_or_int(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    async def _submit(self, ticket: Ticket, data: Batch | CData, deadline: Deadline) -> None:
-        """Submit a batch or an IPC buffer, waiting for credit and reopening if necessary."""
+    def _deliver(self) -> None:
+        """Deliver failure warnings, in a call that does not wait."""
+        self._ledger.read_log()
+
+    async def _wait(
+        self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
+    ) -> None:
+        """Wait on a submission, a group or a flush. Closing the producer does not end the wait."""
+        await wait(self._ledger.handle(pointer), function, deadline, *arguments)
+
+    async def _convert(self, data: BatchData | IpcData, cast: bool) -> Batch | IpcData:
+        if not is_ipc(data):
+            return await convert(partial(self.batch, cast=cast), data)
+        await asyncio.sleep(0)  # A loop of submits must let other tasks run.
+        return data  # type: ignore[return-value]
+
+    async def _start(
+        self,
+        data: BatchData | IpcData,
+        cast: bool,
+        timeout: float | None,
+        cancel: CancelToken | None,
+    ) -> Submission:
+        batch = await self._convert(data, cast)
+        pointer = self._ledger.new_submission()
+        await self._submit(pointer, batch, Deadline(timeout, cancel, MIN_WAIT_S))
+        return Submission(self, pointer)
+
+    async def _submit(self, submission: CData, data: Batch | IpcData, deadline: Deadline) -> None:
+        """Submit a batch or an IPC stream, waiting for credit and reopening if necessary."""
         function: Callable[..., CData]
         batch: tuple[object, ...]
-        if isinstance(data, Batch):
-            function, batch, size = lib.nx_producer_submit, (data._pointer,), len(data.ipc)
-        else:
-            function, batch, size = lib.nx_producer_submit_ipc, (data, len(data)), len(data)
-        self._tracker.log_failures()
-        while True:
-            handle = self._handle
-            ticket.handle = Handle(self._kind, handle.pointer, handle.log)
-            try:
+        with ExitStack() as buffers:
+            if isinstance(data, Batch):
+                function = lib.nxx_producer_submit
+                batch = (data._pointer,)
+            else:
+                function = lib.nxx_producer_submit_ipc
+                stream = buffers.enter_context(ffi.from_buffer("uint8_t[]", data))
+                batch = (stream, len(stream))
+            while True:
+                handle = self._handle
                 try:
-                    # The library refuses a batch of an invalid size without waiting.
-                    if 0 < size <= self.grant.max_batch_bytes:
-                        await self._reserve(ticket, size, deadline)
-                    await wait(
-                        ticket.handle, function, deadline, *batch, TOKEN, ticket.identity_ptr
-                    )
+                    await wait(handle, function, deadline, submission, *batch, TOKEN)
                     return
-                finally:
-                    self._tracker.end_submit(ticket)
-            except ReopenRequiredError as error:
-                await self._reopen_or_raise(handle, error, deadline)
+                except ReopenRequiredError as error:
+                    await self._reopen_or_raise(handle, error, deadline)
 
-    async def _reserve(self, ticket: Ticket, size: int, deadline: Deadline) -> None:
-        """Wait for credit. The first caller in line takes outcomes while the others sleep."""
-        tracker = self._tracker
-        if tracker.reserve(ticket, size, self.grant):
-            return
-        turn, interval = Wakeup(), MIN_POLL_INTERVAL_S
-        tracker.enqueue(ticket, turn.set)
-        while True:
-            if first := tracker.is_next(ticket):
-                tracker.collect()
-                if tracker.reserve(ticket, size, self.grant):
-                    return
-            if self.state == EndpointState.CLOSED:
-                raise ClosedError("the producer was closed; nothing was submitted")
-            deadline.check(
-                "nothing was submitted, because batches in flight hold all the credit. Check that "
-                "a consumer acknowledges the rows, or increase credit_batches or credit_bytes"
-            )
-            if not first:
-                await turn.wait(
-                    min(POLL_INTERVAL_S if deadline.cancel else 1, deadline.remaining())
-                )
-                continue
-            # The library can wait for only one batch, but a later one may finish first.
-            seconds, interval = (
-                min(interval, deadline.remaining()),
-                min(2 * interval, POLL_INTERVAL_S),
-            )
-            if in_flight := tracker.in_flight():
-                with suppress(DeadlineError, CancelledError):
-                    await self._wait_for(in_flight[0], Deadline(seconds, deadline.cancel))
-            elif tracker.reserve(ticket, size, self.grant):
-                return
-            else:  # Other submits hold the credit while they wait for the connection.
-                await sleep(seconds)
-
-    async def _wait_for(self, ticket: Ticket, deadline: Deadline) -> SubmissionOutcome:
-        while ticket.outcome is None:
-            with self._tracker.taking(ticket) as out:
-                arguments = ticket.identity, TOKEN, out.address
-                await wait(ticket.handle, lib.nx_producer_rejoin, deadline, *arguments)
-            if ticket.outcome is None:  # Another task took it and is about to record it.
-                await sleep(MIN_POLL_INTERVAL_S)
-        return ticket.outcome
-
-    async def _drain(self, tickets: list[Ticket], deadline: Deadline) -> None:
-        self._tracker.collect()
-        for ticket in tickets:
-            if ticket.submitted:
-                await self._wait_for(ticket, deadline)
+    async def _drain(self, deadline: Deadline) -> None:
+        """Wait for the batches in flight, without reporting their failures."""
+        await self._wait(self._ledger.begin_flush(), lib.nxx_flush_wait, deadline, TOKEN)
 
     async def _abort(self, seconds: float) -> None:
         """Flush briefly, close and log what is left, while another exception propagates."""
@@ -548,7 +531,7 @@ class Producer(Endpoint):
             for writer in self._writers.copy():
                 await writer._abort(deadline)
             with suppress(Error):
-                await self._drain(self._tracker.in_flight(), deadline)
+                await self._drain(deadline)
         finally:
             try:
                 for writer in self._writers.copy():  # Left by a second interruption.
@@ -556,25 +539,27 @@ class Producer(Endpoint):
                 with suppress(Error):
                     await self._close(Deadline(0, None))
             finally:
-                self._tracker.log_unfinished("was closed with unfinished batches")
-                self._tracker.stop_timer()
+                self._ledger.report("was closed")
+                self._stop_reporting()
 
-    def _raise_failures(self) -> None:
+    def _stop_reporting(self) -> None:
+        self._finalizer.detach()
+        self._ledger.log = None  # It keeps the connection open.
+
+    def _raise_failures(self, flush: CData) -> None:
         """Raise one error for the producer's own failed batches and those of all its writers."""
+        count, listed = read_failures(flush)
+        submissions = [Submission(self, pointer) for pointer in listed]
+        outcomes = [submission.outcome for submission in submissions]
         taken = [writer._buffer.take_failures() for writer in self._writers.copy()]
         failed_rows = tuple(rows for failures, _ in taken for rows in failures)
-        count = sum(count for _, count in taken)
-        if (report := self._tracker.take_failures()) is not None:
-            tickets = sorted(report.tickets, key=lambda ticket: ticket.identity)
-            first = tickets[0].outcome if tickets else None
-            submissions = [Submission(self, ticket) for ticket in tickets]
-            error = to_exception(first or report.latest, submissions, count + report.counts.total())
-        elif failed_rows:
-            error = to_exception(failed_rows[0].outcome, count=count)
-        else:
-            return
-        error.failed_rows = failed_rows
-        raise error
+        count += sum(batches for _, batches in taken)
+        outcomes += [rows.outcome for rows in failed_rows]
+        if first := next(iter(outcomes), None):
+            error = to_exception(first, submissions, count)
+            error.failed_rows = failed_rows
+            check_error(lib.nxx_flush_acknowledge(flush))
+            raise error
 
 
 async def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:
@@ -586,12 +571,7 @@ async def _progress_total(progress: object, source: object, options: ReadOptions
     return total
 
 
-def _attach_result(error: BaseException, result: LoadResult) -> None:
-    # Bypasses __setattr__, because the source may raise a frozen dataclass.
-    BaseException.__setattr__(error, "load_result", result)
-
-
-class Submission:
+class Submission(Uncopyable):
     """A submitted batch, returned by ``Producer.submit``.
 
     >>> producer = await session.open_producer("till")
@@ -603,30 +583,33 @@ class Submission:
         producer: The producer that sent the batch.
     """
 
-    def __init__(self, producer: Producer, ticket: Ticket) -> None:
+    def __init__(self, producer: Producer, pointer: CData) -> None:
         self.producer = producer
-        self._ticket = ticket
+        self._pointer = pointer
+        self._outcome: SubmissionOutcome | None = None
 
     def __repr__(self) -> str:
         return f"<Submission {self.identity} of {self.producer.name}>"
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Submission) and self._ticket is other._ticket
+        if not isinstance(other, Submission):
+            return NotImplemented
+        return self.producer is other.producer and self.identity == other.identity
 
     def __hash__(self) -> int:
-        return hash(self._ticket)
+        return hash((self.producer, self.identity))
 
     @property
     def identity(self) -> int:
-        """The number of the batch. Numbering restarts when the producer reopens."""
-        return self._ticket.identity
+        """The number of the batch within its producer, counted from 1."""
+        return int(lib.nxx_submission_identity(self._pointer))
 
     @property
     def outcome(self) -> SubmissionOutcome | None:
         """The outcome, or None if it has not arrived. Never waits."""
-        if self._ticket.outcome is None:
-            self.producer._tracker.collect()
-        return self._ticket.outcome
+        if self._outcome is None and (outcome := read_submission(self._pointer)) is not None:
+            self._outcome = outcome
+        return self._outcome
 
     def done(self) -> bool:
         """Return whether the outcome has arrived. Never waits."""
@@ -634,7 +617,7 @@ class Submission:
 
     def ignore_failure(self) -> None:
         """Keep the producer from raising or logging for this batch. ``result`` still reports it."""
-        self.producer._tracker.ignore(self._ticket)
+        lib.nxx_submission_dismiss(self._pointer)
 
     async def result(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
@@ -654,11 +637,14 @@ class Submission:
             DeadlineError: The timeout expired. Call ``result`` again; do not resend the batch.
         """
         try:
-            deadline = Deadline(timeout, cancel, MIN_WAIT_S)
-            outcome = await self.producer._wait_for(self._ticket, deadline)
-            self.ignore_failure()
-            if check and not outcome.completed:
-                raise to_exception(outcome)
+            deadline = Deadline(timeout, cancel)
+            self.producer._deliver()
+            while (outcome := self.outcome) is None:
+                await self.producer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
+            if not outcome.completed:
+                self.ignore_failure()
+                if check:
+                    raise to_exception(outcome)
         except Error as error:
             error.submission = self
             raise

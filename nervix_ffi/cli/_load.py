@@ -101,7 +101,12 @@ def load(
                     else:
                         results.append(
                             producer.load(
-                                source, skip=skip, ordered=ordered, progress=progress, **options
+                                source,
+                                skip=skip,
+                                ordered=ordered,
+                                check=False,
+                                progress=progress,
+                                **options,
                             )
                         )
             except BaseException as error:

@@ -118,7 +118,7 @@ class _Endpoints:
         batch = Batch.from_data(self.consumer.schema, [_plain_row(9) | {"echo": 9}])
         expect_error(InvalidArgumentError, self.producer.submit, batch, timeout=TIMEOUT_SECONDS)
         yield "SUBMIT invalid argument"
-        yield _report_outcome(self.producer.submit_ipc(batch.ipc, timeout=TIMEOUT_SECONDS))
+        yield _report_outcome(self.producer.submit(batch.ipc, timeout=TIMEOUT_SECONDS))
 
     def report_retry(self) -> Report:
         submission = self.submit(*_extreme_rows())

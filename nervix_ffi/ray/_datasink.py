@@ -287,7 +287,9 @@ class NervixDatasink(Datasink[None]):
         result = LoadResult()
         resend: Resend = ["unknown"] if self._idempotent else []
         for _ in range(_SEND_ROUNDS):
-            result = producer.load(table, resume=result, resend=resend, **self._read_options)
+            result = producer.load(
+                table, resume=result, resend=resend, check=False, **self._read_options
+            )
             if not (result.not_admitted or (resend and result.unknown)):
                 break
         return result
@@ -296,7 +298,6 @@ class NervixDatasink(Datasink[None]):
         self, table: pyarrow.Table, result: LoadResult, in_doubt: bool, name: str
     ) -> WriteResult:
         """Count a block's rows by outcome, and save those that were not processed."""
-        result = LoadResult(result.ranges)  # A snapshot, because outcomes may still arrive.
         slices = {
             status: [table[rows.first : rows.stop] for rows in getattr(result, status)]
             for status in _STATUSES

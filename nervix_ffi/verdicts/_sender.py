@@ -116,7 +116,7 @@ class Sender:
 
     def _submit(self, producer: Producer, record: Record) -> None:
         try:
-            submission = producer.submit_ipc(record.data, timeout=ATTEMPT_SECONDS)
+            submission = producer.submit(record.data, timeout=ATTEMPT_SECONDS)
         except InvalidArgumentError as error:
             self._batch_results[record.batch_id] = Result("invalid_batch", str(error))
         except Error as error:

@@ -27,7 +27,7 @@ RECIPES = {
     "consume": ([], "", "stored"),
     "dataframe": ([], "", "lamp"),
     "deploy": (["change.plexus"], "y\n", "applied"),
-    "load": (["sales.csv"], "", "3 rows were processed"),
+    "load": (["sales.csv"], "", "3 rows were completed"),
     "metrics": ([], "", "nervix.commands"),
     "once": ([], "", "COMPLETED"),
     "test_shop": ([], "", "1 passed"),

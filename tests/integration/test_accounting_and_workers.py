@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import sys
 import time
 from contextlib import nullcontext, suppress
 from operator import methodcaller
@@ -12,7 +11,6 @@ import pyarrow as pa
 import pytest
 
 import nervix_ffi
-from nervix_ffi._runtime import tracker as _tracker
 from nervix_ffi.enums import EndpointState, ReopenReason, Settlement
 from nervix_ffi.errors import ReopenRequiredError
 from tests.support import DOMAIN, TIMEOUT_S, count_requests, node_with, wait
@@ -26,8 +24,7 @@ node = node_with(GRAPH)
 
 
 def set_exit_flush(monkeypatch, producer, seconds):
-    monkeypatch.setattr(sys.modules[type(producer).__module__], "EXIT_FLUSH_TIMEOUT_S", seconds)
-    monkeypatch.setattr("nervix_ffi._runtime.tracker.EXIT_FLUSH_TIMEOUT_S", seconds)
+    monkeypatch.setattr("nervix_ffi._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S", seconds)
 
 
 def eventually(condition):
@@ -87,20 +84,17 @@ async def test_unfinished_batches_are_reported(node, api, caplog, monkeypatch, e
 
 
 @both_apis
-async def test_idle_producer_logs_failures_rate_limited(node, api, caplog, monkeypatch):
-    monkeypatch.setattr(_tracker, "WATCH_INTERVAL_S", 0.01)
-    monkeypatch.setattr(_tracker, "LOG_INTERVAL_S", 1e6)
+async def test_failures_are_logged_in_the_next_call(node, api, caplog):
     override_reply(node, SUBMIT, "AckTimedOut", count=30)
     async with api.connect(node.uri, domain=DOMAIN) as session:
         producer = await session.open_producer("quick")
         await producer.submit(rows(0))
-        eventually(lambda: (0, 1, 0) in reports(caplog))
+        eventually(lambda: producer.pending() and (0, 1, 0) in reports(caplog))
         for number in range(1, 30):
             await producer.submit(rows(number))
         with pytest.raises(nervix_ffi.BatchFailed) as caught:
             await producer.close()
     assert caught.value.count == 30
-    assert [report for report in reports(caplog) if report[1]] == [(0, 1, 0)]
 
 
 @pytest.mark.rule("P-4", "B-14")
@@ -142,7 +136,9 @@ async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, err
             assert (second.rows, second.failed, second.unknown) == (6, first.failed, first.unknown)
             resend = ["failed", "unknown"]
             override_reply(node, SUBMIT, "Draining")
-            refused = await producer.load(rows(*range(10)), resume=second, resend=resend)
+            refused = await producer.load(
+                rows(*range(10)), resume=second, resend=resend, check=False
+            )
             assert refused == second
             third = await producer.load(TABLES, resume=second, resend=resend, ordered=True)
             assert (third.rows, third.completed) == (10, True)
@@ -150,8 +146,9 @@ async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, err
         assert received["id"].to_pylist() == [0, 1, 8, 9, 2, 3, 4, 5]
 
 
+@pytest.mark.parametrize("sent", [True, False])
 @both_apis
-async def test_load_result_reflects_late_outcomes(node, api, monkeypatch):
+async def test_interrupted_load_result_is_final(node, api, monkeypatch, sent):
     cancel = nervix_ffi.CancelToken()
 
     def source():
@@ -159,18 +156,22 @@ async def test_load_result_reflects_late_outcomes(node, api, monkeypatch):
         cancel.trigger()
         yield from TABLES[2:]
 
-    node.control("suspend", domain=DOMAIN, ingestor="quick")
+    if sent:
+        node.control("delay", kind=SUBMIT, count=2)
+    else:
+        node.control("suspend", domain=DOMAIN, ingestor="quick")
     async with api.connect(node.uri, domain=DOMAIN) as session:
         producer = await session.open_producer("quick")
         set_exit_flush(monkeypatch, producer, 0)
         with pytest.raises(nervix_ffi.CancelledError) as caught:
             await producer.load(source(), cancel=cancel)
         result = caught.value.load_result
-        assert spans(result.unknown) == [(0, 2), (2, 4)]
-        with suppress(nervix_ffi.DeadlineError):
-            await producer.close(timeout=0)
-        assert (result.unknown, result.resume_offset) == ([], 0)
-        assert spans(result.not_admitted) == [(0, 2), (2, 4), (4, 6)]
+        node.control("clear")
+        node.control("resume", domain=DOMAIN, ingestor="quick")
+        await producer.close(timeout=TIMEOUT_S)
+    unknown = 4 if sent else 0
+    assert result.counts == nervix_ffi.RowCounts(not_admitted=6 - unknown, unknown=unknown)
+    assert count_requests(node, SUBMIT) == unknown // 2
 
 
 @pytest.mark.rule("P-5")
@@ -306,7 +307,7 @@ async def test_error_policy_applies_to_a_handler_with_its_own_block(node, api):
 
 @both_apis
 async def test_long_load_logs_failures_before_it_ends(node, api, caplog, monkeypatch):
-    monkeypatch.setitem(api.Producer.load.__globals__, "LOG_INTERVAL_S", 0)
+    monkeypatch.setitem(api.Producer.load.__globals__, "LOAD_WARNING_INTERVAL_S", 0)
 
     async def source():
         for number in range(3):
@@ -318,4 +319,4 @@ async def test_long_load_logs_failures_before_it_ends(node, api, caplog, monkeyp
         session.open_producer("quick") as producer,
     ):
         override_reply(node, "SubmitBatchRequest", "Draining")
-        assert (await producer.load(source(), ordered=True)).rows == 2
+        assert (await producer.load(source(), ordered=True, check=False)).rows == 2

@@ -148,9 +148,7 @@ SUBMIT_METHODS: dict[str, Callable[[nervix_ffi.Producer, Case], nervix_ffi.Submi
         timeout=TIMEOUT_S,
     ),
     "batch": lambda feed, case: feed.submit(feed.batch(to_arrow_batch(case)), timeout=TIMEOUT_S),
-    "ipc": lambda feed, case: feed.submit_ipc(
-        to_ipc_stream(to_arrow_batch(case)), timeout=TIMEOUT_S
-    ),
+    "ipc": lambda feed, case: feed.submit(to_ipc_stream(to_arrow_batch(case)), timeout=TIMEOUT_S),
 }
 
 

@@ -83,8 +83,7 @@ def leave(each_api, way, node, session, monkeypatch):
     """Make a call and leave it. Return its exception, or its result if it recovered."""
     token, waiting = nervix_ffi.CancelToken(), threading.Event()
     results, interrupters = [], []
-    for module in ("_runtime.tracker", "_sync.producer", "aio._producer"):
-        monkeypatch.setattr(sys.modules[f"nervix_ffi.{module}"], "EXIT_FLUSH_TIMEOUT_S", 0)
+    monkeypatch.setattr("nervix_ffi._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S", 0)
 
     def interrupt_task():
         task = next(iter(each_api.tasks), None)

@@ -84,10 +84,14 @@ def test_load_round_trip(node: LoopbackNode, tmp_path: Path) -> None:
 def test_failed_and_unknown_rows_are_reported_not_resent(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick:
         override_reply(node, "SubmitBatchRequest", "AckTimedOut")
-        assert quick.load(ROWS[:10]).failed[0].count == 10
+        with pytest.raises(nervix_ffi.errors.ProcessingFailed) as caught:
+            quick.load([pa.Table.from_pylist(ROWS[:10]), pa.Table.from_pylist(ROWS[:3])])
+        assert caught.value.load_result.counts == nervix_ffi.RowCounts(completed=3, failed=10)
         done: list[int] = []
         override_reply(node, "SubmitBatchRequest", "Interrupted")
-        loaded = quick.load(ROWS, ordered=True, progress=lambda rows, _: done.append(rows))
+        loaded = quick.load(
+            ROWS, ordered=True, check=False, progress=lambda rows, _: done.append(rows)
+        )
     ((part,), failed) = loaded.unknown, loaded.failed
     assert (part.first, part.count, failed, loaded.rows) == (0, 16_384, [], 40_000 - 16_384)
     assert done == [16_384, 32_768, 40_000]

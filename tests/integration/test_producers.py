@@ -386,11 +386,11 @@ def test_server_validates_raw_ipc(
 ) -> None:
     make, defect = DEFECTS[name]
     data = bytearray(make())
-    submission = quick.submit_ipc(data, timeout=TIMEOUT_S)
+    submission = quick.submit(data, timeout=TIMEOUT_S)
     data[:] = bytes(len(data))  # The caller may reuse the buffer.
     outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert (outcome.refusal, outcome.defect) == (SubmissionRefusal.INVALID_BATCH, defect), outcome
-    again = quick.submit_ipc(stream(to_batch(3)), timeout=TIMEOUT_S)
+    again = quick.submit(stream(to_batch(3)), timeout=TIMEOUT_S)
     assert again.result(timeout=TIMEOUT_S).completed
 
 
@@ -550,7 +550,7 @@ def test_oversized_batch_is_not_sent(node: LoopbackNode, session: nervix_ffi.Ses
         small.submit([{"id": 1, "note": "x" * 2000}])
     for data in (b"", bytes(1025)):
         with pytest.raises(nervix_ffi.InvalidArgumentError):
-            small.submit_ipc(data)
+            small.submit(data)
     roomy = producer(session)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"65,?536"):
         roomy.submit(to_batch(65_537))

@@ -158,7 +158,7 @@ async def test_callback_can_write_to_a_full_buffer(node, api):
 
 @both_apis
 async def test_block_that_raises_flushes_and_warns(node, api, caplog, monkeypatch):
-    monkeypatch.setattr(f"{api.Producer.__module__}.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr("nervix_ffi._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
     async with api.connect(node.uri, domain=DOMAIN) as session:
         override_reply(node, SUBMIT, "Draining")
         with pytest.raises(KeyError):  # noqa: PT012

@@ -8,13 +8,13 @@ from itertools import product
 import pytest
 
 from nervix_ffi import InvalidArgumentError, LoadResult, RowRange
-from nervix_ffi._results.load import plan_load
+from nervix_ffi._results.load import LoadRecord
 from nervix_ffi._results.submission import SubmissionOutcome
 from nervix_ffi._runtime.attempts import AttemptCounter
 from nervix_ffi.enums import SubmissionResult
 
 OUTCOMES = {
-    "processed": SubmissionOutcome(SubmissionResult.COMPLETED),
+    "completed": SubmissionOutcome(SubmissionResult.COMPLETED),
     "not admitted": SubmissionOutcome(SubmissionResult.NOT_ADMITTED),
     "failed": SubmissionOutcome(SubmissionResult.PROCESSING_FAILED),
     "unknown": None,
@@ -28,24 +28,23 @@ def test_resume_skips_exactly_the_admitted_rows(resend: list[str]) -> None:
         by_row = dict(enumerate(statuses, 2))
         ranges = [RowRange(row, 1, OUTCOMES[status]) for row, status in by_row.items()]
         earlier = LoadResult(reversed(ranges), skipped=2)
-        result, skip = plan_load(0, pickle.loads(pickle.dumps(earlier)), resend)
+        record = LoadRecord(0, pickle.loads(pickle.dumps(earlier)), resend)
         again = ("not admitted", *resend)
         expected = [0, 1, *(row for row, status in by_row.items() if status not in again)]
-        assert [row for rows in skip for row in rows] == expected
+        assert [row for rows in record.skip for row in rows] == expected
         if not resend:
             is_prefix = expected == [*range(len(expected))]
             assert earlier.resume_offset == (len(expected) if is_prefix else None)
-        result._finish(0)
-        assert result == earlier, "a resumed load that sends nothing forgets nothing"
+        assert record.result(0) == earlier, "a resumed load that sends nothing forgets nothing"
 
 
 def test_results_add_up_but_a_sum_cannot_be_resumed() -> None:
-    good = LoadResult([RowRange(0, 5, OUTCOMES["processed"])])
+    good = LoadResult([RowRange(0, 5, OUTCOMES["completed"])])
     bad = LoadResult([RowRange(0, 2, OUTCOMES["failed"])])
     total = sum([good, bad, good])
     assert (total.rows, total.failed, total.completed) == (10, bad.failed, False)
     with pytest.raises(InvalidArgumentError):
-        plan_load(0, total, ())
+        LoadRecord(0, total, ())
 
 
 def test_attempt_counter_forgets_the_oldest_failure() -> None:

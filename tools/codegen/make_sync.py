@@ -19,6 +19,7 @@ MODULES = (
     "clock",
     "consumer",
     "execution",
+    "in_flight",
     "producer",
     "script",
     "session",

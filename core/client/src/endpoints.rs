@@ -13,6 +13,7 @@ use nervix_engine::{
 use nervix_wire::types::{ProducerAdmission, RowField};
 
 use crate::cancel::Cancel;
+use crate::ledger::{Ledger, Submission};
 use crate::session::{unexpected, Session};
 
 /// The maximum credit in batches (P-1).
@@ -176,6 +177,44 @@ impl Producer {
 
     /// Waits for credit, submits a batch and returns the submission's identity.
     pub fn submit(&self, batch: &Batch, cancel: Option<&Cancel>) -> Result<u64, Error> {
+        self.call(Call::Submit(self.endpoint.id, self.encode(batch)?), cancel)
+    }
+
+    /// Submits an Arrow IPC stream. Only its length is checked locally.
+    pub fn submit_ipc(&self, ipc: &[u8], cancel: Option<&Cancel>) -> Result<u64, Error> {
+        self.call(Call::Submit(self.endpoint.id, self.copy(ipc)?), cancel)
+    }
+
+    /// Creates a ledger for this producer's batches. `name` appears in its warnings.
+    pub fn ledger(&self, name: &str) -> Result<Arc<Ledger>, Error> {
+        Ledger::open(&self.endpoint.session, name)
+    }
+
+    /// Like [`Producer::submit`], but the outcome goes to a ledger's submission.
+    pub fn submit_as(
+        &self,
+        submission: &Submission,
+        batch: &Batch,
+        cancel: Option<&Cancel>,
+    ) -> Result<(), Error> {
+        let ticket = submission.ticket(&self.endpoint.session)?;
+        let call = Call::SubmitTicket(self.endpoint.id, self.encode(batch)?, ticket);
+        self.call(call, cancel).map(drop)
+    }
+
+    /// Like [`Producer::submit_ipc`], but the outcome goes to a ledger's submission.
+    pub fn submit_ipc_as(
+        &self,
+        submission: &Submission,
+        ipc: &[u8],
+        cancel: Option<&Cancel>,
+    ) -> Result<(), Error> {
+        let ticket = submission.ticket(&self.endpoint.session)?;
+        let call = Call::SubmitTicket(self.endpoint.id, self.copy(ipc)?, ticket);
+        self.call(call, cancel).map(drop)
+    }
+
+    fn encode(&self, batch: &Batch) -> Result<Bytes, Error> {
         let contract = self.contract();
         if let Some(reason) = difference(&contract.schema.fields, &batch.schema().fields) {
             return Err(invalid(format!(
@@ -185,36 +224,32 @@ impl Producer {
         let (rows, max) = (batch.rows(), contract.max_batch_rows);
         if usize::try_from(max).is_ok_and(|max| rows > max) {
             return Err(invalid(format!(
-                "the batch has {rows} rows, but the limit is {max}: split it"
+                "the batch has {rows} rows, but the limit is {max}: split it, or use load"
             )));
         }
         let stream = batch.stream().map_err(batch_error)?.clone();
-        self.submit_stream(stream, cancel)
+        self.check_length(stream.len())?;
+        Ok(stream)
     }
 
-    /// Submits an Arrow IPC stream. Only its length is checked locally.
-    pub fn submit_ipc(&self, ipc: &[u8], cancel: Option<&Cancel>) -> Result<u64, Error> {
+    fn copy(&self, ipc: &[u8]) -> Result<Bytes, Error> {
         self.check_length(ipc.len())?;
-        self.submit_stream(Bytes::copy_from_slice(ipc), cancel)
+        Ok(Bytes::copy_from_slice(ipc))
     }
 
     fn check_length(&self, length: usize) -> Result<(), Error> {
         let max = self.contract().max_batch_bytes;
-        match u64::try_from(length) {
-            Ok(1..) if u64::try_from(length).is_ok_and(|length| length <= max) => Ok(()),
-            _ => Err(invalid(format!(
-                "the batch has {length} bytes, but must have 1 to {max}"
+        match u64::try_from(length).unwrap_or(u64::MAX) {
+            0 => Err(invalid("the batch has 0 bytes: pass an Arrow IPC stream")),
+            length if length > max => Err(invalid(format!(
+                "the batch has {length} bytes, but the limit is {max}: split it, or use load"
             ))),
+            _ => Ok(()),
         }
     }
 
-    fn submit_stream(&self, stream: Bytes, cancel: Option<&Cancel>) -> Result<u64, Error> {
-        self.check_length(stream.len())?;
-        let endpoint = &self.endpoint;
-        match endpoint
-            .session
-            .call(Call::Submit(endpoint.id, stream), cancel, None)?
-        {
+    fn call(&self, submit: Call, cancel: Option<&Cancel>) -> Result<u64, Error> {
+        match self.endpoint.session.call(submit, cancel, None)? {
             CallResult::Submitted(submission) => Ok(submission),
             other => Err(unexpected(&other)),
         }

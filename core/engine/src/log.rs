@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerNotice};
 
 use crate::api::{truncate_message, CallResult, Event, EventKind, SubmissionResult};
+use crate::ledger::Counts;
 
 /// The bound on unread records.
 const MAX_RECORDS: usize = 1024;
@@ -21,6 +22,8 @@ pub struct Record {
     /// The kind of notice, if the server reports it.
     pub kind: Option<NoticeKind>,
     pub error: Option<NoticeError>,
+    /// The batches that a producer's warning is about.
+    pub batches: Option<Counts>,
 }
 
 /// Cumulative session counters. They are never reset.
@@ -53,11 +56,15 @@ pub(crate) struct SessionLog {
 
 impl SessionLog {
     pub(crate) fn info(&mut self, message: String) {
-        self.record(NoticeLevel::Info, message);
+        self.record(NoticeLevel::Info, message, None);
     }
 
     pub(crate) fn warn(&mut self, message: String) {
-        self.record(NoticeLevel::Warning, message);
+        self.record(NoticeLevel::Warning, message, None);
+    }
+
+    pub(crate) fn warn_about_batches(&mut self, message: String, batches: Counts) {
+        self.record(NoticeLevel::Warning, message, Some(batches));
     }
 
     pub(crate) fn notice(&mut self, notice: ServerNotice) {
@@ -68,10 +75,11 @@ impl SessionLog {
             message: notice.message,
             kind: notice.kind,
             error: notice.error,
+            batches: None,
         });
     }
 
-    fn record(&mut self, level: NoticeLevel, message: String) {
+    fn record(&mut self, level: NoticeLevel, message: String, batches: Option<Counts>) {
         self.add(Record {
             unix_millis: self.unix_millis,
             level,
@@ -79,6 +87,7 @@ impl SessionLog {
             message,
             kind: None,
             error: None,
+            batches,
         });
     }
 

@@ -25,8 +25,26 @@ fn missing_field(field: &str) -> Error {
     ))
 }
 
+/// Maps a result to its `nx_submission_result`.
+pub(crate) fn result_number(result: SubmissionResult) -> i32 {
+    match result {
+        SubmissionResult::NotAdmitted(_) => 1,
+        SubmissionResult::Completed => 2,
+        SubmissionResult::ProcessingFailed(_) => 3,
+        SubmissionResult::OutcomeUnknown(_) => 4,
+    }
+}
+
+/// Maps a failure to its `nx_processing_failure`.
+pub(crate) fn failure_number(failure: ProcessingFailure) -> i32 {
+    match failure {
+        ProcessingFailure::AckTimedOut => 1,
+        ProcessingFailure::Rejected => 2,
+    }
+}
+
 /// Maps a refusal to its `nx_submission_refusal` and `nx_batch_defect`.
-fn refusal_numbers(refusal: SubmissionRefusal) -> (i32, Option<i32>) {
+pub(crate) fn refusal_numbers(refusal: SubmissionRefusal) -> (i32, Option<i32>) {
     match refusal {
         SubmissionRefusal::MalformedBatch => (1, Some(1)),
         SubmissionRefusal::UnexpectedMessage => (1, Some(2)),
@@ -119,12 +137,7 @@ export! {
     }
 
     fn nx_submission_outcome_result(outcome: &SubmissionOutcome) -> i32 {
-        match &outcome.result {
-            SubmissionResult::NotAdmitted(_) => 1,
-            SubmissionResult::Completed => 2,
-            SubmissionResult::ProcessingFailed(_) => 3,
-            SubmissionResult::OutcomeUnknown(_) => 4,
-        }
+        result_number(outcome.result)
     }
 
     fn nx_submission_outcome_message(outcome: &SubmissionOutcome, (message, message_len): Text) {
@@ -148,8 +161,7 @@ export! {
 
     fn nx_submission_outcome_failure(outcome: &SubmissionOutcome, failure: Out<i32>) -> FfiResult {
         match &outcome.result {
-            SubmissionResult::ProcessingFailed(ProcessingFailure::AckTimedOut) => failure.put(1),
-            SubmissionResult::ProcessingFailed(ProcessingFailure::Rejected) => failure.put(2),
+            SubmissionResult::ProcessingFailed(cause) => failure.put(failure_number(*cause)),
             _ => Err(missing_field("failure")),
         }
     }

@@ -121,7 +121,15 @@ export! {
                     "node": error.node.name
                 })
             });
+            let batches = record.batches.map(|batches| {
+                json!({
+                    "not_admitted": batches.not_admitted,
+                    "failed": batches.failed,
+                    "unknown": batches.unknown,
+                })
+            });
             json!({
+                "batches": batches,
                 "unix_millis": record.unix_millis,
                 "level": level, "notice": record.notice, "message": record.message,
                 "kind": record.kind.map(to_lowercase_words), "error": error,

@@ -114,8 +114,8 @@ def test_failed_outcomes(
 @pytest.mark.rule("B-14")
 def test_submission_holds_credit_until_collected(session: Session, producer: Producer) -> None:
     with pytest.raises(errors.InvalidArgumentError):
-        producer.submit_ipc(b"")
-    first, second = producer.submit(ROWS), producer.submit_ipc(b"a stream")
+        producer.submit(b"")
+    first, second = producer.submit(ROWS), producer.submit(b"a stream")
     with pytest.raises(errors.DeadlineError, match="credit"):
         producer.submit(ROWS, timeout=0.05)
     assert producer.pending() == [first, second]
@@ -161,7 +161,7 @@ def test_error_has_submission_only_if_sent(session: Session, producer: Producer)
         producer.send(ROWS)
 
     # Credit is exhausted, so these calls submit nothing.
-    for call, data in ((producer.send, ROWS), (producer.submit, ROWS), (producer.submit_ipc, b"x")):
+    for call, data in ((producer.send, ROWS), (producer.submit, ROWS), (producer.submit, b"x")):
         with pytest.raises(errors.DeadlineError) as caught:
             call(data, timeout=0.05)
         assert caught.value.submission is None
@@ -184,7 +184,7 @@ def test_error_has_submission_only_if_sent(session: Session, producer: Producer)
 
 
 def test_invalid_data_is_not_sent(producer: Producer) -> None:
-    for data in (b"stream", "text", 7, {"id": 1}):
+    for data in ("text", 7, {"id": 1}):
         with pytest.raises(TypeError, match=type(data).__name__):
             producer.submit(data)
     with pytest.raises(TypeError, match="row 0"):

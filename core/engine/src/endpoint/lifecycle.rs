@@ -94,6 +94,10 @@ impl Endpoints {
         kind: ErrorKind,
         reason: &str,
     ) -> bool {
+        if let Some(message) = self.ledgers.stop(call, reason) {
+            cx.finish(call, Err(Error::new(kind, message)));
+            return true;
+        }
         if let Some(open) = self.opens.remove(&call) {
             if let Some(conn) = open.in_flight {
                 cx.cancel_request(conn, PendingRequest::Open(call, open.role));
@@ -115,8 +119,9 @@ impl Endpoints {
                 cx.finish(call, Err(Error::new(kind, message)));
                 return true;
             }
+            let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
             let message = match &mut endpoint.side {
-                Side::Producer(producer) => producer.stop(call, reason),
+                Side::Producer(producer) => producer.stop(call, attached, reason),
                 Side::Consumer(consumer) => consumer.stop(call, reason),
             };
             if let Some(message) = message {
@@ -573,6 +578,7 @@ impl Endpoints {
     pub(super) fn forget_if_freed(&mut self, cx: &mut Context, id: EndpointId) {
         let is_finished = |endpoint: &Endpoint| {
             endpoint.freed
+                && !matches!(&endpoint.side, Side::Producer(producer) if producer.owes_outcome())
                 && matches!(
                     endpoint.attach_state,
                     AttachState::Closed | AttachState::ReopenRequired(..)
@@ -584,7 +590,7 @@ impl Endpoints {
                 ..
             }) = self.by_id.remove(&id)
             {
-                for (call, _) in producer.rejoins {
+                for (_, call) in producer.rejoins {
                     cx.finish(
                         call,
                         Err(Error::new(ErrorKind::Closed, "the producer was freed")),
@@ -707,11 +713,19 @@ impl Endpoints {
     pub(crate) fn drive(&mut self, cx: &mut Context) {
         self.send_releases(cx);
         for id in self.by_id.keys().copied().collect::<Vec<_>>() {
-            self.admit(cx, id);
-            self.send_batches(cx, id);
+            // A batch that cannot be encoded gets no reply, so its credit is passed on at once.
+            loop {
+                self.admit(cx, id);
+                if !self.send_batches(cx, id) {
+                    break;
+                }
+            }
+            self.warn_overdue(cx, id);
             self.read(cx, id);
             self.send_close(cx, id);
+            self.forget_if_freed(cx, id);
         }
+        self.ledgers.warn(cx);
         self.send_settlements(cx);
     }
 

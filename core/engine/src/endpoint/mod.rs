@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::{CallId, ConnId, EndpointId, Role};
+use crate::ledger::Ledgers;
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
 
@@ -25,6 +26,7 @@ pub(crate) struct Endpoints {
     releases: Vec<(AttachmentId, Role, Instant)>,
     /// Backoff for releases that the server rejected as busy.
     release_backoff: Backoff,
+    pub(crate) ledgers: Ledgers,
 }
 
 impl Endpoints {
@@ -57,6 +59,7 @@ impl Endpoints {
 
     /// Reports every timer. Restorations count only if the session is `online`.
     pub(crate) fn timers(&self, online: bool, wakeup: &mut Wakeup) {
+        self.ledgers.timers(wakeup);
         for open in self.opens.values() {
             wakeup.at(open.deadline);
             if open.in_flight.is_none() {

@@ -11,8 +11,8 @@ use nervix_wire::types::{
 use nervix_wire::Violation;
 
 use super::state::{
-    not_admitted, reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, Producer,
-    SendState, Side, Submission, Submit,
+    not_admitted, reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, Owner,
+    Producer, Resolved, SendState, Side, Submission, Submit,
 };
 use super::Endpoints;
 use crate::api::{
@@ -23,10 +23,20 @@ use crate::context::Context;
 use crate::contract::ReopenReason;
 use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
-use crate::time::Instant;
+use crate::ledger::{GroupId, LedgerId, Ticket};
 
 impl Endpoints {
-    pub(crate) fn submit(&mut self, cx: &mut Context, call: CallId, id: EndpointId, batch: Bytes) {
+    pub(crate) fn submit(
+        &mut self,
+        cx: &mut Context,
+        call: CallId,
+        id: EndpointId,
+        batch: Bytes,
+        ticket: Option<Arc<Ticket>>,
+    ) {
+        if let Some(Err(error)) = ticket.as_ref().map(|ticket| self.ledgers.check(ticket)) {
+            return cx.finish(call, Err(error));
+        }
         let deadline = cx.deadline();
         let bytes = u64::try_from(batch.len()).unwrap_or(u64::MAX);
         let error = match self.by_id.get_mut(&id) {
@@ -51,6 +61,7 @@ impl Endpoints {
                     producer.submits.push_back(Submit {
                         call,
                         batch,
+                        ticket,
                         deadline,
                     });
                     return;
@@ -80,8 +91,8 @@ impl Endpoints {
                     cx.finish(call, Ok(CallResult::Submission(outcome)));
                     return;
                 }
-                Some(entry) if !entry.released => {
-                    producer.rejoins.push((call, submission));
+                Some(entry) if matches!(entry.owner, Owner::Host) => {
+                    producer.rejoins.insert((submission, call));
                     return;
                 }
                 _ => {}
@@ -110,7 +121,7 @@ impl Endpoints {
             Some(Side::Producer(producer)) => producer
                 .submissions
                 .iter()
-                .filter(|(_, entry)| !entry.released)
+                .filter(|(_, entry)| matches!(entry.owner, Owner::Host))
                 .map(|(id, entry)| (*id, matches!(entry.state, SendState::Resolved(_))))
                 .collect(),
             _ => Vec::new(),
@@ -124,14 +135,14 @@ impl Endpoints {
     ) -> Option<Option<SubmissionOutcome>> {
         match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {
             Some(Side::Producer(producer)) => match producer.submissions.get_mut(&submission) {
-                Some(entry) if !entry.released => match &entry.state {
+                Some(entry) if matches!(entry.owner, Owner::Host) => match &entry.state {
                     SendState::Resolved(outcome) => {
                         let outcome = outcome.clone();
                         producer.forget(submission);
                         Some(Some(outcome))
                     }
                     _ => {
-                        entry.released = true;
+                        entry.owner = Owner::Released;
                         Some(None)
                     }
                 },
@@ -155,10 +166,10 @@ impl Endpoints {
         let Side::Producer(producer) = &mut endpoint.side else {
             return Ok(());
         };
-        let Some(entry) = producer.submissions.get_mut(&submission) else {
+        let Some(entry) = producer.submissions.get(&submission) else {
             return Ok(());
         };
-        let open = matches!(entry.state, SendState::InFlight(attachment)
+        let open = matches!(entry.state, SendState::InFlight { attachment, .. }
             if attach_state == AttachState::Attached(attachment));
         let (result, message, retryable) = match body {
             ReplyBody::SubmissionOutcome(outcome) => {
@@ -213,13 +224,7 @@ impl Endpoints {
             }
         };
         if retryable && open {
-            entry.state = SendState::Queued {
-                due: cx.now + entry.wait,
-            };
-            entry.wait = entry
-                .wait
-                .saturating_mul(2)
-                .min(Duration::from_nanos(contract.retry_max_backoff_nanos));
+            producer.retry(&contract, submission, cx.now);
             return Ok(());
         }
         // The attachment ended, and a refused batch is never retried on another one.
@@ -331,7 +336,7 @@ impl Endpoints {
                 SendState::Queued { .. } => {
                     Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
                 }
-                SendState::InFlight(_) => Some(unknown_outcome(cause, message)),
+                SendState::InFlight { .. } => Some(unknown_outcome(cause, message)),
                 SendState::Resolved(_) => None,
             });
             self.report_outcomes(cx, resolved);
@@ -345,113 +350,155 @@ impl Endpoints {
         }
     }
 
+    /// Hands outcomes to their owners. Every outcome passes through here.
     pub(super) fn report_outcomes(
         &mut self,
         cx: &mut Context,
-        resolved: Vec<(CallId, SubmissionOutcome)>,
+        resolved: impl IntoIterator<Item = Resolved>,
     ) {
-        for (call, outcome) in resolved {
-            cx.finish(call, Ok(CallResult::Submission(outcome)));
+        for Resolved {
+            owner,
+            rejoins,
+            outcome,
+        } in resolved
+        {
+            cx.log.counts.count_batch(outcome.result);
+            for call in rejoins {
+                cx.finish(call, Ok(CallResult::Submission(outcome.clone())));
+            }
+            match owner {
+                Owner::Host | Owner::Released => {}
+                Owner::Ledger(ticket) => self.ledgers.resolve(cx, &ticket, outcome),
+            }
+        }
+    }
+
+    /// Closes a group. Its unsent batches are withdrawn, so that only sent ones are unknown.
+    pub(crate) fn close_group(&mut self, cx: &mut Context, ledger: LedgerId, group: GroupId) {
+        let mut withdrawn = Vec::new();
+        for endpoint in self.by_id.values_mut() {
+            let Side::Producer(producer) = &mut endpoint.side else {
+                continue;
+            };
+            withdrawn.extend(
+                producer.resolve_where(|entry| match (&entry.state, &entry.owner) {
+                    (SendState::Queued { .. }, Owner::Ledger(ticket)) if ticket.is_in(group) => {
+                        let message = "it was still unsent when the wait for it ended";
+                        Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
+                    }
+                    _ => None,
+                }),
+            );
+        }
+        self.report_outcomes(cx, withdrawn);
+        self.ledgers.close_group(cx, ledger, group);
+        for endpoint in self.by_id.values_mut() {
+            let Side::Producer(producer) = &mut endpoint.side else {
+                continue;
+            };
+            producer.submits.retain(|submit| {
+                let ticket = submit.ticket.as_ref();
+                let Some(Err(error)) = ticket.map(|ticket| self.ledgers.check(ticket)) else {
+                    return true;
+                };
+                cx.finish(submit.call, Err(error));
+                false
+            });
         }
     }
 
     /// Assigns credit to waiting batches, in order (P-4).
     pub(super) fn admit(&mut self, cx: &mut Context, id: EndpointId) {
-        let ended = self
-            .producer(id)
-            .map(|producer| std::mem::take(&mut producer.uncounted_results));
-        for result in ended.into_iter().flatten() {
-            cx.log.counts.count_batch(result);
-        }
-        let mut admitted = Vec::new();
-        if let Some(Endpoint {
+        let Some(Endpoint {
             attach_state: AttachState::Attached(_),
             side: Side::Producer(producer),
             contract,
             ..
         }) = self.by_id.get_mut(&id)
-        {
-            while let Some(submit) = producer.submits.front() {
-                let bytes = u64::try_from(submit.batch.len()).unwrap_or(u64::MAX);
-                let outstanding = u32::try_from(producer.submissions.len()).unwrap_or(u32::MAX);
-                if outstanding >= contract.batches
-                    || producer.held_bytes.saturating_add(bytes) > contract.bytes
-                {
-                    break;
-                }
-                let Some(submit) = producer.submits.pop_front() else {
-                    break;
-                };
-                let submission = producer.next;
-                producer.next = producer.next.saturating_add(1);
-                producer.held_bytes = producer.held_bytes.saturating_add(bytes);
-                let entry = Submission {
-                    batch: submit.batch,
-                    bytes,
-                    state: SendState::Queued {
-                        due: Instant::ORIGIN,
-                    },
-                    wait: Duration::from_nanos(contract.retry_backoff_nanos),
-                    released: false,
-                };
-                producer.submissions.insert(submission, entry);
-                admitted.push((submit.call, submission));
-            }
-        }
-        for (call, submission) in admitted {
-            cx.finish(call, Ok(CallResult::Submitted(submission)));
-        }
-    }
-
-    pub(super) fn send_batches(&mut self, cx: &mut Context, id: EndpointId) {
-        let Some(Endpoint {
-            attach_state: AttachState::Attached(attachment),
-            side: Side::Producer(producer),
-            ..
-        }) = self.by_id.get(&id)
         else {
             return;
         };
+        while let Some(submit) = producer.submits.pop_front() {
+            if !producer.has_credit(contract, submit.batch.len()) {
+                return producer.submits.push_front(submit);
+            }
+            let identity = match submit.ticket {
+                None => Ok(producer.insert(contract, submit.batch, Owner::Host)),
+                Some(ticket) => self.ledgers.add(&ticket).inspect(|_| {
+                    producer.insert(contract, submit.batch, Owner::Ledger(ticket));
+                }),
+            };
+            cx.finish(submit.call, identity.map(CallResult::Submitted));
+        }
+    }
+
+    /// Sends the batches that are due. Returns whether any was refused locally.
+    pub(super) fn send_batches(&mut self, cx: &mut Context, id: EndpointId) -> bool {
+        let Some(Endpoint {
+            attach_state: AttachState::Attached(attachment),
+            side: Side::Producer(producer),
+            contract,
+            ..
+        }) = self.by_id.get_mut(&id)
+        else {
+            return false;
+        };
         if producer.admission != ProducerAdmission::Open {
-            return;
+            return false;
         }
         let attachment = *attachment;
-        let ready: Vec<(u64, Bytes)> = producer
-            .submissions
-            .iter()
-            .filter(|(_, entry)| matches!(entry.state, SendState::Queued { due } if due <= cx.now))
-            .map(|(submission, entry)| (*submission, entry.batch.clone()))
-            .collect();
-        for (submission, batch) in ready {
+        let overdue_at = cx.now + Duration::from_nanos(contract.ack_timeout_nanos);
+        let mut refused = Vec::new();
+        for submission in producer.due(cx.now) {
+            let Some(entry) = producer.submissions.get(&submission) else {
+                continue;
+            };
             let request = ClientRequest::SubmitBatchRequest(SubmitBatchRequest {
                 producer: attachment.id,
-                batch,
+                batch: entry.batch.clone(),
             });
-            let sent = cx.send(
-                attachment.conn,
-                PendingRequest::Submit(id, submission),
-                request,
-            );
-            let Some(Side::Producer(producer)) =
-                self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
-            else {
-                return;
-            };
-            match sent {
+            let pending = PendingRequest::Submit(id, submission);
+            match cx.send(attachment.conn, pending, request) {
                 Ok(()) => {
-                    if let Some(entry) = producer.submissions.get_mut(&submission) {
-                        entry.state = SendState::InFlight(attachment);
-                    }
+                    let state = SendState::InFlight {
+                        attachment,
+                        overdue_at,
+                    };
+                    producer.set_state(submission, state);
                 }
-                Err(SendError::Full) => return,
+                Err(SendError::Full) => break,
                 Err(SendError::Refused(refusal)) => {
                     let outcome =
                         not_admitted(SubmissionRefusal::BatchTooLarge, &refusal.to_string());
-                    for (call, outcome) in producer.resolve(submission, outcome) {
-                        cx.finish(call, Ok(CallResult::Submission(outcome)));
-                    }
+                    refused.extend(producer.resolve(submission, outcome));
                 }
             }
+        }
+        let any_refused = !refused.is_empty();
+        self.report_outcomes(cx, refused);
+        any_refused
+    }
+
+    /// Warns once about a batch that stays pending. A server does not time out a batch that waits
+    /// for a consumer, so nothing else would explain the wait.
+    pub(super) fn warn_overdue(&mut self, cx: &mut Context, id: EndpointId) {
+        let Some(Endpoint {
+            side: Side::Producer(producer),
+            request,
+            contract,
+            ..
+        }) = self.by_id.get_mut(&id)
+        else {
+            return;
+        };
+        if producer.take_overdue(cx.now) {
+            let timeout = Duration::from_nanos(contract.ack_timeout_nanos);
+            cx.log.warn(format!(
+                "producer {}.{}: a batch has been pending for longer than the ingestor's ACK \
+                 TIMEOUT of {timeout:?}. Check that every attached emitter downstream has a \
+                 consumer that acknowledges its batches",
+                request.domain, request.endpoint
+            ));
         }
     }
 }

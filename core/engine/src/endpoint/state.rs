@@ -1,6 +1,6 @@
 //! Producer and consumer state. Requests are handled in `lifecycle`, `producers` and `consumers`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use crate::api::{
     SubmissionOutcome, SubmissionResult, Uncertainty,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
+use crate::ledger::Ticket;
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
 
@@ -157,31 +158,55 @@ pub(super) fn reopen_error(reason: ReopenReason, refusal: Option<OpenRefusal>) -
 pub(super) struct Producer {
     pub(super) admission: ProducerAdmission,
     pub(super) next: u64,
+    /// The batches that hold credit.
     pub(super) submissions: BTreeMap<u64, Submission>,
-    pub(super) held_bytes: u64,
-    /// Batches that wait for credit or for an attachment.
+    held_bytes: u64,
+    /// The queued batches, by the time at which they are due.
+    queued: BTreeSet<(Instant, u64)>,
+    /// The batches that await a reply, by the time at which they become overdue.
+    sent: BTreeSet<(Instant, u64)>,
+    /// Whether an overdue batch has been logged.
+    warned: bool,
+    /// Batches that wait for credit or for an attachment, and so also by deadline.
     pub(super) submits: VecDeque<Submit>,
-    pub(super) rejoins: Vec<(CallId, u64)>,
-    /// Results not yet added to the session's statistics.
-    pub(super) uncounted_results: Vec<SubmissionResult>,
+    pub(super) rejoins: BTreeSet<(u64, CallId)>,
 }
 
 #[derive(Debug)]
 pub(super) struct Submit {
     pub(super) call: CallId,
     pub(super) batch: Bytes,
+    pub(super) ticket: Option<Arc<Ticket>>,
     /// Applies only while the producer is detached. Backpressure has no time limit.
     pub(super) deadline: Instant,
+}
+
+/// Who receives a batch's outcome.
+#[derive(Debug, Clone)]
+pub(super) enum Owner {
+    /// The batch holds its credit until the host takes the outcome (B-14).
+    Host,
+    /// The host has let go of it.
+    Released,
+    Ledger(Arc<Ticket>),
 }
 
 #[derive(Debug)]
 pub(super) struct Submission {
     pub(super) batch: Bytes,
-    pub(super) bytes: u64,
+    bytes: u64,
     pub(super) state: SendState,
     /// The delay after the next retryable refusal (P-5).
-    pub(super) wait: Duration,
-    pub(super) released: bool,
+    wait: Duration,
+    pub(super) owner: Owner,
+}
+
+/// An outcome that has yet to be reported.
+#[derive(Debug)]
+pub(super) struct Resolved {
+    pub(super) owner: Owner,
+    pub(super) rejoins: Vec<CallId>,
+    pub(super) outcome: SubmissionOutcome,
 }
 
 #[derive(Debug)]
@@ -191,7 +216,10 @@ pub(super) enum SendState {
         due: Instant,
     },
     /// Awaiting a reply, which can arrive even after the attachment ends.
-    InFlight(AttachmentId),
+    InFlight {
+        attachment: AttachmentId,
+        overdue_at: Instant,
+    },
     Resolved(SubmissionOutcome),
 }
 
@@ -202,34 +230,119 @@ impl Producer {
             next: 1,
             submissions: BTreeMap::new(),
             held_bytes: 0,
+            queued: BTreeSet::new(),
+            sent: BTreeSet::new(),
+            warned: false,
             submits: VecDeque::new(),
-            rejoins: Vec::new(),
-            uncounted_results: Vec::new(),
+            rejoins: BTreeSet::new(),
         }
     }
 
+    /// Reports the first timer of each ordered queue. `drive` removes those that expire.
     pub(super) fn timers(&self, attached: bool, wakeup: &mut Wakeup) {
-        if !attached {
-            for submit in &self.submits {
-                wakeup.at(submit.deadline);
-            }
-        } else if self.admission == ProducerAdmission::Open {
-            for submission in self.submissions.values() {
-                if let SendState::Queued { due } = submission.state {
-                    wakeup.at(due);
-                }
-            }
+        if let (Some(submit), false) = (self.submits.front(), attached) {
+            wakeup.at(submit.deadline);
         }
+        let can_send = attached && self.admission == ProducerAdmission::Open;
+        if let (Some((due, _)), true) = (self.queued.first(), can_send) {
+            wakeup.at(*due);
+        }
+        if let (Some((overdue_at, _)), false) = (self.sent.first(), self.warned) {
+            wakeup.at(*overdue_at);
+        }
+    }
+
+    /// Returns whether a batch of this size fits in the unused credit (P-4).
+    pub(super) fn has_credit(&self, contract: &Contract, bytes: usize) -> bool {
+        let outstanding = u32::try_from(self.submissions.len()).unwrap_or(u32::MAX);
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        outstanding < contract.batches && self.held_bytes.saturating_add(bytes) <= contract.bytes
+    }
+
+    /// Gives a batch its credit and queues it for sending. The producer must be attached.
+    pub(super) fn insert(&mut self, contract: &Contract, batch: Bytes, owner: Owner) -> u64 {
+        let submission = self.next;
+        self.next = self.next.saturating_add(1);
+        let bytes = u64::try_from(batch.len()).unwrap_or(u64::MAX);
+        self.held_bytes = self.held_bytes.saturating_add(bytes);
+        let due = Instant::ORIGIN;
+        let entry = Submission {
+            batch,
+            bytes,
+            state: SendState::Queued { due },
+            wait: Duration::from_nanos(contract.retry_backoff_nanos),
+            owner,
+        };
+        self.submissions.insert(submission, entry);
+        self.queued.insert((due, submission));
+        submission
+    }
+
+    /// Changes a batch's state, and keeps the indexes in step.
+    pub(super) fn set_state(&mut self, submission: u64, state: SendState) {
+        let Some(entry) = self.submissions.get_mut(&submission) else {
+            return;
+        };
+        match entry.state {
+            SendState::Queued { due } => self.queued.remove(&(due, submission)),
+            SendState::InFlight { overdue_at, .. } => self.sent.remove(&(overdue_at, submission)),
+            SendState::Resolved(_) => false,
+        };
+        match state {
+            SendState::Queued { due } => drop(self.queued.insert((due, submission))),
+            SendState::InFlight { overdue_at, .. } => {
+                self.sent.insert((overdue_at, submission));
+            }
+            SendState::Resolved(_) => entry.batch = Bytes::new(),
+        }
+        entry.state = state;
+    }
+
+    /// Queues a refused batch again, with backoff (P-5).
+    pub(super) fn retry(&mut self, contract: &Contract, submission: u64, now: Instant) {
+        if let Some(entry) = self.submissions.get_mut(&submission) {
+            let due = now + entry.wait;
+            let limit = Duration::from_nanos(contract.retry_max_backoff_nanos);
+            entry.wait = entry.wait.saturating_mul(2).min(limit);
+            self.set_state(submission, SendState::Queued { due });
+        }
+    }
+
+    /// Returns the queued batches that are due, in the order in which they were submitted.
+    pub(super) fn due(&self, now: Instant) -> Vec<u64> {
+        let due = self.queued.range(..=(now, u64::MAX));
+        let mut due: Vec<u64> = due.map(|(_, submission)| *submission).collect();
+        due.sort_unstable();
+        due
+    }
+
+    /// Returns true once, when a batch has first awaited its reply for too long.
+    pub(super) fn take_overdue(&mut self, now: Instant) -> bool {
+        let overdue = !self.warned && self.sent.first().is_some_and(|(at, _)| *at <= now);
+        self.warned |= overdue;
+        overdue
+    }
+
+    /// Returns whether a reply is awaited for a batch whose owner outlives the producer.
+    pub(super) fn owes_outcome(&self) -> bool {
+        let mut entries = self.submissions.values();
+        entries.any(|entry| !matches!(entry.owner, Owner::Host | Owner::Released))
     }
 
     /// Removes a waiting call and returns its error message.
-    pub(super) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
+    pub(super) fn stop(&mut self, call: CallId, attached: bool, reason: &str) -> Option<String> {
         if let Some(index) = self.submits.iter().position(|submit| submit.call == call) {
             self.submits.remove(index);
-            return Some(format!("{reason}: nothing was submitted"));
+            let cause = if attached {
+                ", because batches in flight hold all the credit. Check that a consumer \
+                 acknowledges the rows, or increase credit_batches or credit_bytes"
+            } else {
+                ""
+            };
+            return Some(format!("{reason}: nothing was submitted{cause}"));
         }
-        let index = self.rejoins.iter().position(|(other, _)| *other == call)?;
-        self.rejoins.swap_remove(index);
+        let rejoin = *self.rejoins.iter().find(|(_, other)| *other == call)?;
+        self.rejoins.remove(&rejoin);
         Some(format!(
             "{reason}: the batch stays with the producer, and its outcome can be retrieved later"
         ))
@@ -237,12 +350,13 @@ impl Producer {
 
     /// Removes the calls that timed out waiting for the producer to be restored.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<CallId> {
-        let (expired, rest): (VecDeque<Submit>, VecDeque<Submit>) =
-            std::mem::take(&mut self.submits)
-                .into_iter()
-                .partition(|submit| submit.deadline <= now);
-        self.submits = rest;
-        expired.into_iter().map(|submit| submit.call).collect()
+        let expired = self
+            .submits
+            .partition_point(|submit| submit.deadline <= now);
+        self.submits
+            .drain(..expired)
+            .map(|submit| submit.call)
+            .collect()
     }
 
     pub(super) fn drain_submits(&mut self) -> Vec<CallId> {
@@ -258,13 +372,13 @@ impl Producer {
         calls.extend(
             std::mem::take(&mut self.rejoins)
                 .into_iter()
-                .map(|(call, _)| call),
+                .map(|(_, call)| call),
         );
         calls
     }
 
     /// Resolves unsent batches as not admitted. They never move to another attachment.
-    pub(super) fn refuse_unsent(&mut self, message: &str) -> Vec<(CallId, SubmissionOutcome)> {
+    pub(super) fn refuse_unsent(&mut self, message: &str) -> Vec<Resolved> {
         self.resolve_where(|entry| match entry.state {
             SendState::Queued { .. } => {
                 Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
@@ -277,7 +391,7 @@ impl Producer {
     pub(super) fn resolve_where(
         &mut self,
         outcome: impl Fn(&Submission) -> Option<SubmissionOutcome>,
-    ) -> Vec<(CallId, SubmissionOutcome)> {
+    ) -> Vec<Resolved> {
         let mut resolved = Vec::new();
         for submission in self.submissions.keys().copied().collect::<Vec<_>>() {
             if let Some(outcome) = self.submissions.get(&submission).and_then(&outcome) {
@@ -287,37 +401,35 @@ impl Producer {
         resolved
     }
 
-    /// Resolves a submission and returns the calls to complete. If none is waiting, the outcome is
-    /// stored until it is taken.
+    /// Resolves a submission. Its credit returns now, unless the host has yet to take the outcome.
     pub(super) fn resolve(
         &mut self,
         submission: u64,
         outcome: SubmissionOutcome,
-    ) -> Vec<(CallId, SubmissionOutcome)> {
-        let Some(entry) = self.submissions.get_mut(&submission) else {
-            return Vec::new();
-        };
+    ) -> Option<Resolved> {
+        let entry = self.submissions.get(&submission)?;
         if matches!(entry.state, SendState::Resolved(_)) {
-            return Vec::new();
+            return None;
         }
-        self.uncounted_results.push(outcome.result);
-        let (waiting, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.rejoins)
-            .into_iter()
-            .partition(|(_, awaited_id)| *awaited_id == submission);
-        self.rejoins = others;
+        let owner = entry.owner.clone();
+        self.set_state(submission, SendState::Resolved(outcome.clone()));
         // Waiting calls get the outcome even if another caller released the submission.
-        if entry.released || !waiting.is_empty() {
-            self.forget(submission);
-        } else {
-            entry.state = SendState::Resolved(outcome.clone());
-            entry.batch = Bytes::new();
+        let waiting = (submission, CallId(0))..=(submission, CallId(u64::MAX));
+        let rejoins: Vec<CallId> = self.rejoins.range(waiting).map(|(_, call)| *call).collect();
+        for call in &rejoins {
+            self.rejoins.remove(&(submission, *call));
         }
-        waiting
-            .into_iter()
-            .map(|(call, _)| (call, outcome.clone()))
-            .collect()
+        if !matches!(owner, Owner::Host) || !rejoins.is_empty() {
+            self.forget(submission);
+        }
+        Some(Resolved {
+            owner,
+            rejoins,
+            outcome,
+        })
     }
 
+    /// Returns the credit of a resolved submission.
     pub(super) fn forget(&mut self, submission: u64) {
         if let Some(entry) = self.submissions.remove(&submission) {
             self.held_bytes = self.held_bytes.saturating_sub(entry.bytes);

@@ -1,0 +1,183 @@
+# Made by `python tools/codegen/make_sync.py` from aio/_in_flight.py. Do not edit.
+"""Tagged batches whose outcomes the caller collects as they finish."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import count
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
+from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.handle import TOKEN
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.marshal import call_with_outputs, check
+from nervix_ffi._pickling import Uncopyable
+from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission
+from nervix_ffi._runtime import shutdown
+from nervix_ffi._runtime.ledger import Group
+from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
+
+if TYPE_CHECKING:
+    from nervix_ffi._sync.producer import Producer
+
+Tag = TypeVar("Tag")
+
+
+class InFlight(Uncopyable, Generic[Tag]):
+    """Batches in flight, each with a tag of your choice, returned in the order they finish.
+
+    >>> with session.open_producer("till") as producer:
+    ...     batches = nervix_ffi.InFlight(producer)
+    ...     batches.submit([{"item": "lamp", "cents": 4200}], "order 7")
+    ...     tag, outcome = batches.next(timeout=10)
+    >>> tag, outcome.completed, batches.counts.completed
+    ('order 7', True, 1)
+
+    Handling a failure is up to you: the producer's ``flush`` and ``close`` wait for these batches,
+    but do not raise for them. A failure that was never returned is logged when this object is
+    garbage collected or Python exits. ``len()`` is the number of batches that were not returned
+    yet. Threads can share it. See the guide "Producers".
+
+    Args:
+        producer: The producer that sends the batches.
+
+    Attributes:
+        producer: The producer that sends the batches.
+    """
+
+    def __init__(self, producer: Producer) -> None:
+        self.producer = producer
+        self._group = Group(producer._ledger)
+        self._keys = count(1)
+        #: Whichever caller removes a tag returns its batch. Each is boxed, because it may be None.
+        self._tags: dict[int, tuple[Tag]] = {}
+        #: The key of a batch that was returned, so that the core can forget it.
+        self._taken = 0
+        self._closed = False
+        self._finalizer = shutdown.track(self, self._group)
+
+    def __len__(self) -> int:
+        return len(self._tags)
+
+    def __repr__(self) -> str:
+        return f"<InFlight: {len(self)} batches of {self.producer!r}>"
+
+    @property
+    def counts(self) -> RowCounts:
+        """The rows of all batches whose outcome has arrived, whether or not it was returned."""
+        outputs = "uint64_t uint64_t uint64_t uint64_t"
+        return RowCounts(*call_with_outputs(lib.nxx_group_rows, self._group.pointer, out=outputs))
+
+    def submit(
+        self,
+        data: BatchData | IpcData,
+        tag: Tag,
+        *,
+        cast: bool = False,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
+    ) -> None:
+        """Send one batch without waiting for its outcome, as ``Producer.submit`` does.
+
+        If this raises an Error, nothing was sent. After any other interruption, such as Ctrl-C, the
+        tag is returned later if, and only if, the batch was sent.
+
+        Args:
+            data: Anything that ``Producer.submit`` accepts.
+            tag: Any object. It is returned with the outcome, and need not be unique.
+            cast: Convert columns of other types, if no value changes.
+            timeout: Seconds to wait for credit. None waits as long as the backpressure lasts.
+            cancel: A token that ends the wait.
+
+        Raises:
+            InvalidArgumentError: The data does not match the producer's schema or exceeds its
+                grant.
+            DeadlineError: The timeout expired.
+            ClosedError: This object or its producer was closed.
+            ReopenRequiredError: The domain was stopped, or the ingestor changed.
+        """
+        batch = self.producer._convert(data, cast)
+        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+        key = next(self._keys)
+        submission = self._group.add(key, count_batch_rows(self.producer.schema, batch))
+        try:
+            self._tags[key] = (tag,)
+            self.producer._submit(submission, batch, deadline)
+        except BaseException:
+            if not lib.nxx_submission_identity(submission):
+                self._tags.pop(key, None)
+                self._group.submissions.pop(key, None)
+            raise
+        if shutdown.started:
+            shutdown.finish(self._group)
+
+    def next(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> tuple[Tag, SubmissionOutcome]:
+        """Wait for whichever batch finishes first. If there is none, wait for one to be submitted.
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The batch's tag and outcome. Each batch is returned once.
+
+        Raises:
+            DeadlineError: The timeout expired. The batches stay in flight.
+            ClosedError: This object was closed.
+        """
+        deadline = Deadline(timeout, cancel)
+        self.producer._deliver()
+        while (finished := self._take()) is None:
+            if self._closed:
+                raise ClosedError("the InFlight was closed")
+            self.producer._wait(self._group.pointer, lib.nxx_group_wait, deadline, TOKEN)
+        return finished
+
+    def poll(self) -> list[tuple[Tag, SubmissionOutcome]]:
+        """Take the batches that have finished. Never waits.
+
+        Returns:
+            Their tags and outcomes, in the order in which they finished.
+        """
+        self.producer._deliver()
+        return list(iter(self._take, None))
+
+    def close(
+        self, timeout: float | None = None, *, cancel: CancelToken | None = None
+    ) -> list[tuple[Tag, SubmissionOutcome]]:
+        """Wait for the remaining batches and refuse new ones. The producer stays open.
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The tags and outcomes that were not returned yet. A batch that was still in flight when
+            the timeout or the token ended the wait is OUTCOME_UNKNOWN, or NOT_ADMITTED if it
+            could still be withdrawn.
+        """
+        deadline = Deadline(timeout, cancel)
+        with suppress(DeadlineError, CancelledError):
+            for submission in [] if deadline.expired else self._group.submitted():
+                self.producer._wait(submission, lib.nxx_submission_wait, deadline, TOKEN)
+        self._closed = True
+        check(lib.nxx_group_close(self._group.pointer))
+        rest = list(iter(self._take, None))
+        self._finalizer.detach()
+        return rest
+
+    def _take(self) -> tuple[Tag, SubmissionOutcome] | None:
+        """Take the first finished batch. The core keeps it until a later call names its key."""
+        submissions = self._group.submissions
+        while key := lib.nxx_group_next(self._group.pointer, self._taken):
+            submission = submissions.get(key)
+            outcome = None if submission is None else read_submission(submission)
+            box = self._tags.pop(key, None)
+            submissions.pop(key, None)
+            self._taken = key
+            if box is not None and outcome is not None:
+                return box[0], outcome
+        return None
