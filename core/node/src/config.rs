@@ -1,5 +1,7 @@
 //! Command-line options.
 
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -36,6 +38,9 @@ pub(crate) struct Account {
 
 pub(crate) const DEFAULT_USER: &str = "default";
 
+/// Holds a JSON object of passwords by user. Other users can read a process's arguments.
+pub(crate) const ACCOUNTS_VARIABLE: &str = "NERVIX_LOOPBACK_ACCOUNTS";
+
 fn command() -> Command {
     let flag = |name, help| {
         Arg::new(name)
@@ -52,6 +57,9 @@ fn command() -> Command {
     };
     Command::new("nervix-loopback")
         .about("A simulated Nervix cluster for development and tests. Not a Nervix server.")
+        .after_help(format!(
+            "To require credentials, set {ACCOUNTS_VARIABLE} to a JSON object of passwords by user."
+        ))
         .no_binary_name(true)
         .args_override_self(true)
         .args([
@@ -73,18 +81,6 @@ fn command() -> Command {
             .default_value("nxel")
             .value_delimiter(',')
             .value_parser(parse_protocol),
-            option(
-                "user",
-                "NAME",
-                "User of the next --password [default: default]",
-            )
-            .action(ArgAction::Append),
-            option(
-                "password",
-                "TEXT",
-                "Require credentials; repeat for more accounts",
-            )
-            .action(ArgAction::Append),
             option("tls-cert", "FILE", "Serve TLS with this PEM chain"),
             option("tls-key", "FILE", "PEM key for --tls-cert"),
             option("load", "FILE", "Run these statements before serving"),
@@ -118,8 +114,11 @@ pub(crate) enum Parsed {
     Help(String),
 }
 
-/// Parses the arguments after the program's name.
-pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, String> {
+/// Parses the arguments after the program's name, and the value of `ACCOUNTS_VARIABLE`.
+pub(crate) fn parse(
+    arguments: impl IntoIterator<Item = String>,
+    accounts: Option<&OsStr>,
+) -> Result<Parsed, String> {
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(help) if help.kind() == ErrorKind::DisplayHelp => {
@@ -156,7 +155,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parse
     Ok(Parsed::Run(Options {
         listen: value(&matches, "listen")?,
         nodes,
-        accounts: parse_accounts(&matches)?,
+        accounts: accounts.map_or(Ok(Vec::new()), parse_accounts)?,
         tls,
         load: path("load"),
         retry_validity_nanos: value(&matches, "retry-validity")?,
@@ -172,21 +171,18 @@ fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> 
     value.ok_or_else(|| format!("--{name} needs a value"))
 }
 
-/// Pairs each password with the last user named before it.
-fn parse_accounts(matches: &ArgMatches) -> Result<Vec<Account>, String> {
-    let indexed = |name| {
-        let values = matches.get_many::<String>(name).unwrap_or_default();
-        matches.indices_of(name).unwrap_or_default().zip(values)
-    };
-    indexed("password")
-        .map(|(index, password)| {
-            let last_user = indexed("user").take_while(|(at, _)| *at < index).last();
-            let user = last_user.map_or(DEFAULT_USER, |(_, user)| user.as_str());
+fn parse_accounts(json: &OsStr) -> Result<Vec<Account>, String> {
+    // The parser's message could quote a password.
+    let passwords: BTreeMap<String, String> = serde_json::from_slice(json.as_encoded_bytes())
+        .map_err(|_| format!("{ACCOUNTS_VARIABLE} must be a JSON object of passwords by user"))?;
+    passwords
+        .into_iter()
+        .map(|(user, password)| {
             if user.contains(':') {
-                return Err("--user must not contain a colon".to_owned());
+                return Err("a user name must not contain a colon".to_owned());
             }
             Ok(Account {
-                user: user.to_owned(),
+                user,
                 password: blake3::hash(password.as_bytes()),
             })
         })
@@ -230,7 +226,7 @@ mod tests {
     use super::*;
 
     fn run(arguments: &[&str]) -> Result<Options, String> {
-        match parse(arguments.iter().map(|&argument| argument.to_owned()))? {
+        match parse(arguments.iter().map(|&argument| argument.to_owned()), None)? {
             Parsed::Run(options) => Ok(options),
             Parsed::Help(_) => panic!("not a request for help"),
         }
@@ -247,17 +243,15 @@ mod tests {
     }
 
     #[test]
-    fn pairs_passwords_with_users() {
-        let options = run(&["--password", "a", "--user", "ann", "--password", "b"]).unwrap();
-        let users: Vec<_> = options
-            .accounts
-            .iter()
-            .map(|account| (account.user.as_str(), account.password))
-            .collect();
-        assert_eq!(
-            users,
-            [("default", blake3::hash(b"a")), ("ann", blake3::hash(b"b"))]
-        );
+    fn parses_accounts() {
+        let parse = |json: &str| parse_accounts(json.as_ref());
+        let ann = Account {
+            user: "ann".to_owned(),
+            password: blake3::hash(b"a"),
+        };
+        assert_eq!(parse(r#"{"ann": "a"}"#), Ok(vec![ann]));
+        assert!(parse(r#"{"a:b": "c"}"#).is_err());
+        assert!(!parse(r#""hunter2""#).unwrap_err().contains("hunter2"));
     }
 
     #[test]
@@ -292,7 +286,7 @@ mod tests {
             &["--verbose"],
             &["--tls-cert", "a.pem"],
             &["--tls-key", "a.pem"],
-            &["--user", "a:b", "--password", "c"],
+            &["--password", "c"],
         ] {
             assert!(run(arguments).is_err(), "{arguments:?}");
         }

@@ -107,7 +107,7 @@ impl Node {
     /// Starts the cluster with the given `(domain, statement)` pairs applied.
     pub fn start(statements: &[(&str, &str)]) -> Result<Self, String> {
         let arguments = ["--listen", "127.0.0.1:0", "--nodes", "3"];
-        let Parsed::Run(options) = config::parse(arguments.map(str::to_owned))? else {
+        let Parsed::Run(options) = config::parse(arguments.map(str::to_owned), None)? else {
             return Err("the arguments did not produce run options".into());
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -40,7 +40,8 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// Serves until a signal arrives or the parent process ends it.
 #[must_use]
 pub fn main() -> ExitCode {
-    let options = match config::parse(std::env::args().skip(1)) {
+    let accounts = std::env::var_os(config::ACCOUNTS_VARIABLE);
+    let options = match config::parse(std::env::args().skip(1), accounts.as_deref()) {
         Ok(Parsed::Run(options)) => options,
         Ok(Parsed::Help(help)) => {
             print!("{help}");
@@ -86,20 +87,20 @@ async fn serve(options: Options) -> Result<(), String> {
         }
     });
     // `--load` may block forever on a pipe.
-    let (cluster, control_address) = tokio::select! {
+    let (cluster, control_url) = tokio::select! {
         // Poll `end` first, so that it records the parent before the node announces itself.
         biased;
         () = &mut end => return Ok(()),
         started = start(options) => started?,
     };
-    announce(&cluster, control_address)?;
+    announce(&cluster, &control_url)?;
     end.await;
     shut_down(&cluster).await;
     Ok(())
 }
 
-/// Starts all nodes and the control endpoint. Returns the cluster and the control address.
-async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
+/// Starts all nodes and the control endpoint. Returns the cluster and the control URL.
+async fn start(options: Options) -> Result<(Arc<Cluster>, String), String> {
     let tls = match &options.tls {
         Some((certificate, key)) => Some(transport::tls::acceptor(certificate, key)?),
         None => None,
@@ -144,7 +145,9 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     let control_address = listener
         .local_addr()
         .map_err(|error| format!("the control endpoint has no address: {error}"))?;
+    let token = control::new_token()?;
     let control = Arc::new(Control {
+        token: blake3::hash(token.as_bytes()),
         cluster: cluster.clone(),
         server,
         idle_listeners: bound.into(),
@@ -154,7 +157,7 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     }
     tokio::spawn(control::serve(control, listener));
     tokio::spawn(cluster.clone().drive());
-    Ok((cluster, control_address))
+    Ok((cluster, format!("http://{control_address}/{token}")))
 }
 
 fn node_address(first: SocketAddr, offset: usize) -> Result<SocketAddr, String> {
@@ -175,13 +178,12 @@ fn node_address(first: SocketAddr, offset: usize) -> Result<SocketAddr, String> 
 }
 
 /// Prints the readiness line that the parent process waits for.
-fn announce(cluster: &Cluster, control: SocketAddr) -> Result<(), String> {
+fn announce(cluster: &Cluster, control: &str) -> Result<(), String> {
     let nodes: Vec<Value> = cluster
         .nodes()
         .into_iter()
         .map(|(name, uri, _)| json!({ "name": name, "uri": uri }))
         .collect();
-    let control = format!("http://{control}");
     let line = json!({ "nodes": nodes, "leader": cluster.leader(), "control": control });
     let mut output = std::io::stdout().lock();
     writeln!(output, "{line}")

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerBody, ServerNotice};
+use nervix_wire::types::{
+    CommandDisposition, NoticeError, NoticeKind, NoticeLevel, ServerBody, ServerNotice,
+};
 use nervix_wire::ProtocolVersion;
 
 use super::{encode_delivery, Cluster, Parts, Route, RowsPart, State};
@@ -44,7 +46,20 @@ impl Cluster {
             match effect {
                 Effect::Clock { domain, clock } => self.clock_changed(state, domain, clock),
                 Effect::Tick(tick) => self.clock_ticked(state, &tick),
-                Effect::Stopped => self.broadcast_domains(state),
+                Effect::StatusChanged => self.broadcast_domains(state),
+                Effect::StopEnded {
+                    waiter,
+                    stopped,
+                    message,
+                } => {
+                    if let Some(outcome) = state.records.outcome_mut(&waiter) {
+                        outcome.message = message;
+                        if !stopped {
+                            outcome.disposition = CommandDisposition::RequestFailed;
+                        }
+                    }
+                    self.stops.notify_waiters();
+                }
                 other => effects.push_back(other),
             }
         }

@@ -530,7 +530,8 @@ impl Cluster {
             // Handled in `effects.rs`.
             Effect::Clock { .. }
             | Effect::Tick(_)
-            | Effect::Stopped
+            | Effect::StatusChanged
+            | Effect::StopEnded { .. }
             | Effect::Logged { .. }
             | Effect::Rows(_) => {}
         }

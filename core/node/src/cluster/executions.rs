@@ -134,6 +134,10 @@ impl Records {
         );
     }
 
+    pub(crate) fn outcome_mut(&mut self, reference: &str) -> Option<&mut CommandOutcome> {
+        Some(&mut self.records.get_mut(reference)?.outcome)
+    }
+
     /// Whether a recorded reference has expired.
     pub(crate) fn is_expired(&self, now: i64, reference: &str) -> bool {
         self.reclaimed.contains(reference)

@@ -546,24 +546,19 @@ impl Cluster {
         domain: Option<&str>,
         statement: &str,
     ) -> StatementResult {
-        self.update(|state| self.run(state, None, domain, statement))
+        self.update(|state| self.run(state, &status(state), domain, statement))
     }
 
-    /// Runs a statement under a session's protocol version. Without one, STOP does not drain.
+    /// Runs a statement and notifies sessions of its effects.
     fn run(
         &self,
         state: &mut State,
-        protocol: Option<ProtocolVersion>,
+        status: &ClusterStatus,
         domain: Option<&str>,
         query: &str,
     ) -> StatementResult {
-        let mut status = status(state);
-        if let Some(protocol) = protocol {
-            status.protocol = protocol;
-            status.drains_on_stop = protocol != ProtocolVersion::Nxsm;
-        }
         let now = Now(state.clock.now());
-        let result = state.world.execute(now, &status, domain, query);
+        let result = state.world.execute(now, status, domain, query);
         self.announce(state, now, result)
     }
 
@@ -598,25 +593,28 @@ impl Cluster {
         for session in state.sessions.values() {
             session.outbox.send_message(observed.clone());
         }
-        self.stops.notify_waiters();
     }
 
     pub(crate) fn domains(&self) -> Vec<DomainInfo> {
         self.state.lock().world.domains()
     }
 
-    /// Waits until a domain has finished stopping or was removed.
-    pub(crate) async fn wait_until_stopped(&self, domain: &str) {
+    /// Waits until a STOP has ended, and updates its provisional outcome.
+    pub(crate) async fn finish_stop(&self, reference: &str, outcome: &mut CommandOutcome) {
         loop {
-            let stopped = self.stops.notified();
-            tokio::pin!(stopped);
-            stopped.as_mut().enable();
-            let stopping =
-                |info: &DomainInfo| info.domain == domain && info.status == DomainStatus::Stopping;
-            if !self.domains().iter().any(stopping) {
-                return;
+            let mut ended = std::pin::pin!(self.stops.notified());
+            ended.as_mut().enable();
+            {
+                let mut state = self.state.lock();
+                if !state.world.is_stop_waiting(reference) {
+                    if let Some(recorded) = state.records.outcome_mut(reference) {
+                        outcome.disposition = recorded.disposition.clone();
+                        outcome.message.clone_from(&recorded.message);
+                    }
+                    return;
+                }
             }
-            stopped.await;
+            ended.await;
         }
     }
 
@@ -1046,7 +1044,7 @@ fn status(state: &State) -> ClusterStatus {
     };
     ClusterStatus {
         protocol: newest,
-        drains_on_stop: false,
+        waiter: None,
         nodes: state
             .nodes
             .iter()

@@ -425,7 +425,7 @@ impl Cluster {
         domain: Option<&str>,
         statement: &str,
     ) -> Result<(), String> {
-        let result = self.run(state, None, domain, statement);
+        let result = self.run(state, &super::status(state), domain, statement);
         match result.disposition {
             Disposition::Completed { .. } => Ok(()),
             Disposition::Failed => Err(result.message),

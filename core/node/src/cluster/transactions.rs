@@ -11,6 +11,7 @@ use nervix_wire::types::{
     TransactionAttached, TransactionDetached, TransactionFailed, TransactionInspected,
     TransactionOperation, TransactionOperationAdmission, TransactionTakenOver,
 };
+use nervix_wire::ProtocolVersion;
 use serde_json::Value;
 
 use super::{endpoints, refuse_statement, status, Cluster, State};
@@ -348,7 +349,12 @@ impl Cluster {
             TransactionEffect::Operation(_) | TransactionEffect::NonTransactional
                 if state.transactions.current(context.session.id).is_some() =>
             {
-                match self.check_position(state, context, PositionCheck::Required) {
+                // A statement that the node cannot read may be one that needs no position.
+                let check = match refuse_syntax(context, text) {
+                    Some(_) => PositionCheck::IfPresent,
+                    None => PositionCheck::Required,
+                };
+                match self.check_position(state, context, check) {
                     Ok(_) => refuse_in_transaction(context, text),
                     Err(refusal) => Step::failed(refusal),
                 }
@@ -360,9 +366,15 @@ impl Cluster {
     }
 
     fn run_for(&self, state: &mut State, context: &CommandContext<'_>, text: &str) -> Step {
-        let protocol = Some(context.session.outbox.dialect.protocol);
+        let protocol = context.session.outbox.dialect.protocol;
+        let reference = &context.request.execution_reference;
+        let status = ClusterStatus {
+            protocol,
+            waiter: (protocol != ProtocolVersion::Nxsm).then(|| reference.clone()),
+            ..status(state)
+        };
         let domain = context.request.domain.as_deref();
-        self.run(state, protocol, domain, text).into()
+        self.run(state, &status, domain, text).into()
     }
 
     /// Runs a statement outside a transaction.
@@ -514,12 +526,11 @@ impl Cluster {
         for (_, step) in steps(&operations) {
             state.world.begin_run(&domain);
             for operation in step {
-                self.run(
-                    state,
-                    Some(operation.protocol),
-                    Some(&domain),
-                    &operation.statement,
-                );
+                let status = ClusterStatus {
+                    protocol: operation.protocol,
+                    ..status(state)
+                };
+                self.run(state, &status, Some(&domain), &operation.statement);
                 self.counts.count_applied(&operation.reference);
             }
             let _ = state.world.end_run(Now(state.clock.now()), &domain);
@@ -680,17 +691,20 @@ impl Cluster {
     }
 }
 
+/// Refuses a statement that does not parse, or that the node does not support.
+fn refuse_syntax(context: &CommandContext<'_>, text: &str) -> Option<Step> {
+    let error = parse_as(text, context.session.outbox.dialect.protocol).err()?;
+    let failure = Failure::from(error);
+    Some(Step {
+        diagnostics: failure.diagnostics,
+        ..Step::failed(failure.message)
+    })
+}
+
 /// Refuses a statement that is not allowed in a transaction.
 fn refuse_in_transaction(context: &CommandContext<'_>, text: &str) -> Step {
-    if let Err(error) = parse_as(text, context.session.outbox.dialect.protocol) {
-        let Failure {
-            message,
-            diagnostics,
-        } = error.into();
-        return Step {
-            diagnostics,
-            ..Step::failed(message)
-        };
+    if let Some(step) = refuse_syntax(context, text) {
+        return step;
     }
     let head = match leading_words(text, 1).concat().as_str() {
         "CREATE" => "CREATE DOMAIN".to_owned(),

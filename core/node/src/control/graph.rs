@@ -110,10 +110,9 @@ impl Control {
                 let mut parts = vec!["the statement failed", &result.message];
                 parts.extend(details.filter(|detail| *detail != result.message));
                 let message = parts.join(": ");
-                if message.contains("loopback node does not support") {
-                    Err(ControlError::Unsupported(message))
-                } else {
-                    Err(ControlError::BadRequest(message))
+                match result.unsupported {
+                    Some(feature) => Err(ControlError::Unsupported { message, feature }),
+                    None => bad_request(message),
                 }
             }
         }

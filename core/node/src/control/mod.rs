@@ -40,6 +40,15 @@ pub(crate) struct Control {
     pub idle_listeners: parking_lot::Mutex<Vec<crate::server::BoundPort>>,
     pub cluster: Arc<Cluster>,
     pub server: Arc<Server>,
+    /// The digest of the secret first segment of every path. Digests compare in constant time.
+    pub token: blake3::Hash,
+}
+
+/// Returns a secret that keeps other local users and web pages away from the endpoint.
+pub(crate) fn new_token() -> std::result::Result<String, String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| format!("no randomness is available: {error}"))?;
+    Ok(hex::encode(bytes))
 }
 
 /// Serves the endpoint until the process ends.
@@ -80,7 +89,10 @@ enum ControlError {
     /// A wait timed out.
     TimedOut(Value),
     /// The statement is outside the subset of Plexus that the node runs.
-    Unsupported(String),
+    Unsupported {
+        message: String,
+        feature: String,
+    },
     NoSuchAction,
 }
 
@@ -98,7 +110,13 @@ fn bad_request<T>(message: impl Into<String>) -> Result<T> {
 
 impl Control {
     async fn handle(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let path = request.uri().path().trim_start_matches('/').to_owned();
+        let path = request.uri().path().trim_start_matches('/');
+        let (token, path) = path.split_once('/').unwrap_or_default();
+        if blake3::hash(token.as_bytes()) != self.token {
+            let error = "the path must begin with the token that the node printed";
+            return respond(StatusCode::FORBIDDEN, &json!({ "error": error }));
+        }
+        let path = path.to_owned();
         let result = match (request.method().clone(), path.as_str()) {
             (Method::GET, "health") => Ok(self.health()),
             (Method::GET, "counts") => Ok(self.cluster.counts.report(None)),
@@ -120,8 +138,9 @@ impl Control {
                 StatusCode::REQUEST_TIMEOUT,
                 &json!({ "error": "the wait timed out", "counts": counts }),
             ),
-            Err(ControlError::Unsupported(message)) => {
-                respond(StatusCode::NOT_IMPLEMENTED, &json!({ "error": message }))
+            Err(ControlError::Unsupported { message, feature }) => {
+                let body = json!({ "error": message, "unsupported": feature });
+                respond(StatusCode::NOT_IMPLEMENTED, &body)
             }
             Err(ControlError::NoSuchAction) => respond(
                 StatusCode::NOT_FOUND,

@@ -5,9 +5,10 @@ use nervix_wire::types::{
 };
 use nervix_wire::ProtocolVersion;
 
-use super::domain::Domain;
+use super::domain::{Domain, STOPPED};
 use super::effects::Effect;
 use super::failure::Failure;
+use super::flow::Stop;
 use super::{
     describe, resources, state, ClusterStatus, Disposition, Now, StatementResult, SubscriptionId,
     World,
@@ -95,6 +96,7 @@ fn finish(result: Result<Completion, Failure>) -> StatementResult {
             },
             message: completion.message,
             diagnostics: Vec::new(),
+            unsupported: None,
             resource: completion.resource,
             state: completion.state,
             domains_changed: completion.domains_changed,
@@ -104,6 +106,7 @@ fn finish(result: Result<Completion, Failure>) -> StatementResult {
             disposition: Disposition::Failed,
             message: failure.message,
             diagnostics: failure.diagnostics,
+            unsupported: failure.unsupported,
             resource: None,
             state: None,
             domains_changed: false,
@@ -264,24 +267,17 @@ fn execute_in_domain(
         Statement::AlterRelay { name, changes } => alter_relay(domain, &name, &changes),
         Statement::AlterSchema { name, changes } => alter_schema(domain, &name, &changes),
         Statement::Start { at, rate } => start(domain, now, at, rate),
-        Statement::Stop => {
+        Statement::Stop { limit } => {
             let Some(flow) = &mut domain.flow else {
                 return Err(Failure::new(format!(
                     "the domain `{}` is not running",
                     domain.name
                 )));
             };
-            // STOP is idempotent while the domain is stopping.
-            if cluster.drains_on_stop {
-                if !flow.stopping {
-                    flow.begin_stop();
-                }
-                return Ok(Completion::domains_changed(format!(
-                    "stopped domain '{}'",
-                    domain.name
-                )));
+            match &cluster.waiter {
+                Some(waiter) => flow.begin_stop(Stop::new(waiter.clone(), now, limit)),
+                None => effects.extend(domain.stop(ProducerEndReason::DomainStopped, STOPPED)),
             }
-            effects.extend(domain.stop(ProducerEndReason::DomainStopped, "the domain was stopped"));
             Ok(Completion::domains_changed(format!(
                 "stopped domain '{}'",
                 domain.name

@@ -16,7 +16,6 @@ use crate::plexus::ast::{
     Assignment, Emitter, Expr, Field, FieldType, Ingestor, Inherit, MessageError, Name, Route,
     Scalar, Timestamp,
 };
-use crate::plexus::unsupported;
 
 /// A compiled route of an ingestor, or input of an emitter.
 #[derive(Debug, Clone)]
@@ -154,10 +153,7 @@ fn compile_errors(
         MessageError::SendTo { relay: name, set } => {
             let relay = catalog.find_relay(name)?;
             if relay.branch.is_some() {
-                return Err(Failure::name(
-                    unsupported::message("SEND TO a branched relay"),
-                    name,
-                ));
+                return Err(Failure::unsupported("SEND TO a branched relay", name.span));
             }
             ErrorPolicy::SendTo {
                 relay: name.text.clone(),

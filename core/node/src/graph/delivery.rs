@@ -1,6 +1,7 @@
 //! Turns a published batch into frame-sized payloads for each subscription: groups by branch,
 //! samples, filters and redacts.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
@@ -203,11 +204,12 @@ pub(crate) struct Reader {
     pub has_capacity: bool,
 }
 
-/// Samples batches evenly and deterministically, so that tests can predict the result.
+/// Draws at random for each row.
 #[derive(Debug, Clone)]
 struct Sampler {
     rate: f64,
-    seen: f64,
+    draws: u64,
+    keys: RandomState,
 }
 
 impl Reader {
@@ -221,19 +223,23 @@ impl Reader {
             id,
             name,
             filter,
-            sampler: sample_rate.map(|rate| Sampler { rate, seen: 0.0 }),
+            sampler: sample_rate.map(|rate| Sampler {
+                rate,
+                draws: 0,
+                keys: RandomState::new(),
+            }),
             has_capacity: true,
         }
     }
 
-    /// Advances the sampler and returns whether to deliver the next batch.
+    /// Returns whether to deliver the next row.
     fn sample_next(&mut self) -> bool {
         let Some(sampler) = &mut self.sampler else {
             return true;
         };
-        let before = (sampler.seen * sampler.rate).floor();
-        sampler.seen += 1.0;
-        (sampler.seen * sampler.rate).floor() > before
+        sampler.draws += 1;
+        let draw = u32::try_from(sampler.keys.hash_one(sampler.draws) >> 32).unwrap_or(0);
+        f64::from(draw) < sampler.rate * (f64::from(u32::MAX) + 1.0)
     }
 }
 
@@ -423,16 +429,14 @@ pub(crate) fn publish<'r>(
         let mut frames = Vec::new();
         let mut skipped = Skipped::default();
         for group in groups.iter().filter(|group| !group.rows.is_empty()) {
-            if !reader.sample_next() {
-                continue;
-            }
-            let rows = filter_rows(
+            let mut rows = filter_rows(
                 reader.filter.as_ref(),
                 columns,
                 &group.rows,
                 now,
                 &mut skipped,
             );
+            rows.retain(|_| reader.sample_next());
             let splitter = FrameSplitter {
                 source,
                 columns,

@@ -125,14 +125,22 @@ pub(crate) fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> 
         }
         Model::Ingestor(ingestor) => describe_ingestor(&mut lines, domain, ingestor, cluster),
         Model::Emitter(emitter) => describe_emitter(&mut lines, domain, emitter, cluster),
-        Model::Resource(name) => match domain.versions(&name.text).last() {
-            Some(latest) => {
-                lines.add("latest version", latest.number);
-                lines.add("files", latest.contents.files);
-                lines.add("bytes", latest.contents.bytes);
+        Model::Resource(name) => {
+            let versions = domain.versions(&name.text);
+            let numbers: Vec<u64> = versions.iter().map(|version| version.number).collect();
+            match versions.last() {
+                Some(latest) => {
+                    lines.add("latest", latest.number);
+                    lines.add("versions", CommaSeparated(&numbers));
+                    lines.add("files", latest.contents.files);
+                    lines.add("bytes", latest.contents.bytes);
+                }
+                None => {
+                    lines.add("latest", "none");
+                    lines.add("versions", "none");
+                }
             }
-            None => lines.add("latest version", "none"),
-        },
+        }
     }
     lines.0
 }

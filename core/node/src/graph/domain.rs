@@ -23,6 +23,9 @@ use super::resources::ResourceVersion;
 use super::state::Materialized;
 use crate::plexus::ast::{Pace, StartAt};
 
+/// Why a stopped domain's endpoints end.
+pub(crate) const STOPPED: &str = "the domain was stopped";
+
 #[derive(Debug, Clone)]
 pub(crate) struct Domain {
     pub name: String,
@@ -78,7 +81,7 @@ impl Domain {
     pub(crate) fn status(&self) -> DomainStatus {
         match &self.flow {
             None => DomainStatus::Stopped,
-            Some(flow) if flow.stopping => DomainStatus::Stopping,
+            Some(flow) if flow.is_stopping() => DomainStatus::Stopping,
             Some(_) => DomainStatus::Running,
         }
     }
@@ -130,16 +133,57 @@ impl Domain {
         self.clock = clock;
         self.start_version = generation;
         self.last_tick = 0;
+        self.states.clear();
         Ok(())
     }
 
     /// Ends the running generation, with everything in it.
     pub(crate) fn stop(&mut self, reason: ProducerEndReason, message: &str) -> Vec<Effect> {
         self.clock = None;
-        match self.flow.take() {
-            Some(flow) => flow.end(reason, message),
-            None => Vec::new(),
+        let Some(mut flow) = self.flow.take() else {
+            return Vec::new();
+        };
+        let mut reply = format!("stopped domain '{}'", self.name);
+        for cut in flow.unfinished() {
+            reply.push_str("\ncut: ");
+            reply.push_str(&cut);
         }
+        let stops = std::mem::take(&mut flow.stops);
+        let mut effects = flow.end(reason, message);
+        effects.extend(stops.into_iter().map(|stop| Effect::StopEnded {
+            waiter: stop.waiter,
+            stopped: true,
+            message: reply.clone(),
+        }));
+        effects
+    }
+
+    /// Ends the STOPs that are due: all if the domain has drained or one is enforced.
+    pub(crate) fn finish_stops(&mut self, now: Now) -> Vec<Effect> {
+        let Some(flow) = self.flow.as_mut().filter(|flow| flow.is_stopping()) else {
+            return Vec::new();
+        };
+        if flow.is_drained() || flow.stops.iter().any(|stop| stop.is_enforced(now)) {
+            let mut effects = self.stop(ProducerEndReason::DomainStopped, STOPPED);
+            effects.push(Effect::Clock {
+                domain: self.name.clone(),
+                clock: Some(self.observation()),
+            });
+            effects.push(Effect::StatusChanged);
+            return effects;
+        }
+        let cancelled = flow.cancel_stops(now);
+        let mut effects = std::mem::take(&mut flow.ledger.effects);
+        effects.extend((!flow.is_stopping()).then_some(Effect::StatusChanged));
+        effects.extend(cancelled.into_iter().map(|stop| Effect::StopEnded {
+            waiter: stop.waiter,
+            stopped: false,
+            message: format!(
+                "the STOP was cancelled, because the domain `{}` did not drain in time",
+                self.name
+            ),
+        }));
+        effects
     }
 
     /// Starts newly declared models.

@@ -46,8 +46,14 @@ pub(crate) enum Effect {
     },
     /// The newest due tick of a paced domain.
     Tick(DomainClockTicked),
-    /// A domain finished stopping.
-    Stopped,
+    /// A domain left the stopping state.
+    StatusChanged,
+    /// The outcome of the STOP with this execution reference.
+    StopEnded {
+        waiter: String,
+        stopped: bool,
+        message: String,
+    },
     /// Rows failed under ON MESSAGE ERROR LOG.
     Logged { error: NoticeError, message: String },
     /// Rows for a subscription.

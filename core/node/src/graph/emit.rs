@@ -126,6 +126,8 @@ pub(crate) struct EmitterState {
     /// The size at which a batch is flushed.
     close_bytes: usize,
     flush: Flush,
+    /// The domain is stopping, so rows are flushed at once.
+    draining: bool,
     pub inlets: Vec<Inlet>,
     collectors: BTreeMap<CollectorKey, Collector>,
     due: BTreeSet<(i64, CollectorKey)>,
@@ -206,6 +208,7 @@ impl EmitterState {
             }
             .unwrap_or(usize::MAX),
             flush: emitter.flush,
+            draining: false,
             inlets,
             collectors: BTreeMap::new(),
             due: BTreeSet::new(),
@@ -235,9 +238,11 @@ impl EmitterState {
         batches < RETAINED_BATCHES && self.retained_bytes < RETAINED_BYTES
     }
 
-    /// Makes every collector due for flushing immediately.
-    pub(crate) fn flush_now(&mut self) {
-        self.flush = Flush::Immediate;
+    pub(crate) fn set_draining(&mut self, draining: bool) {
+        self.draining = draining;
+        if !draining {
+            return;
+        }
         self.due.clear();
         for (collector_key, collector) in &mut self.collectors {
             collector.deadline = i64::MIN;
@@ -326,7 +331,7 @@ impl EmitterState {
         let bytes = bytes.saturating_add(count.saturating_mul(row_bytes));
         let is_full = rows + count >= self.max_rows || bytes >= self.close_bytes;
         let deadline = match self.flush {
-            _ if is_full => i64::MIN,
+            _ if is_full || self.draining => i64::MIN,
             Flush::Immediate => i64::MIN,
             Flush::Each { every_nanos, .. } => moment
                 .time

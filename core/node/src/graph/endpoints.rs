@@ -139,24 +139,17 @@ impl World {
     /// Runs the graph until it is idle and collects its effects.
     pub(super) fn run_until_idle(&mut self, now: Now) {
         self.pump_all(now);
-        self.finish_stops();
-    }
-
-    /// Completes the STOP of each drained domain.
-    fn finish_stops(&mut self) {
         for domain in self.domains.values_mut() {
-            if !domain.flow.as_ref().is_some_and(Flow::is_drained) {
-                continue;
-            }
-            let ended = domain.stop(ProducerEndReason::DomainStopped, "the domain was stopped");
-            let clock = Effect::Clock {
-                domain: domain.name.clone(),
-                clock: Some(domain.observation()),
-            };
-            for effect in ended.into_iter().chain([clock, Effect::Stopped]) {
+            for effect in domain.finish_stops(now) {
                 self.endpoints.push(effect);
             }
         }
+    }
+
+    /// Whether the STOP with this execution reference has no outcome yet.
+    pub(crate) fn is_stop_waiting(&self, waiter: &str) -> bool {
+        let mut stops = self.flows().flat_map(|flow| &flow.stops);
+        stops.any(|stop| stop.waiter == waiter)
     }
 
     /// Runs the graph until it is idle, without completing any STOP.
@@ -282,7 +275,7 @@ impl World {
         let running = entry
             .flow
             .as_ref()
-            .filter(|flow| !flow.stopping)
+            .filter(|flow| !flow.is_stopping())
             .and_then(|flow| Some((flow, flow.ingestor(ingestor)?)));
         let Some((flow, state)) = running else {
             return refuse(

@@ -5,7 +5,6 @@ use super::eval::{integer_range, EvalError, Node, Operator, Row, Slot, Value};
 use super::failure::Failure;
 use super::fields::{arrow_type, field_hint};
 use crate::plexus::ast::{BinaryOp, Expr, ExprKind, Field, FieldType, Function, Scalar, Source};
-use crate::plexus::unsupported;
 
 const BOOL: FieldType = FieldType::Scalar(Scalar::Bool);
 
@@ -103,7 +102,7 @@ fn resolve_error(name: &str, endpoint: &str) -> Result<TypedExpr, String> {
         "message" => Node::Slot(Slot::ErrorMessage),
         "operation" => Node::Slot(Slot::ErrorOperation),
         "node" => Node::Text(endpoint.to_owned()),
-        _ => return Err(unsupported::message(&format!("error.{name}"))),
+        _ => return Err(format!("an error has no field `{name}`")),
     };
     Ok(TypedExpr::leaf(node, Scalar::String))
 }
@@ -183,22 +182,12 @@ pub(crate) fn check_value(
     expect(check(expr, scope)?, ty, expr)
 }
 
-/// Checks a literal of `BRANCH KEY { … }`, which takes the type of its key field.
-pub(crate) fn check_key_literal(expr: &Expr, ty: &FieldType) -> Result<TypedExpr, Failure> {
-    let scope = Scope::default();
-    check_value(expr, &scope, ty).or_else(|mismatch| {
-        let checked = check(expr, &scope)?;
-        let to = match (scalar(&checked.ty), scalar(ty)) {
-            (Ok(Scalar::I64), Ok(to)) if is_number(to) => to,
-            (Ok(Scalar::F64), Ok(to @ Scalar::F32))
-            | (Ok(Scalar::String), Ok(to @ Scalar::Datetime)) => to,
-            _ => return Err(mismatch),
-        };
-        Ok(TypedExpr::leaf(
-            Node::Apply(Operator::Cast(to), to, vec![checked.node]),
-            to,
-        ))
-    })
+/// Checks a literal of `BRANCH KEY { … }`. Only some types have literals, and none is converted.
+pub(crate) fn check_key_literal(expr: &Expr, ty: &FieldType) -> Option<TypedExpr> {
+    use Scalar::{Bool, Duration, F64, I64};
+
+    scalar(ty).filter(|ty| matches!(ty, Scalar::String | Bool | I64 | F64 | Duration))?;
+    check_value(expr, &Scope::default(), ty).ok()
 }
 
 fn expect(checked: TypedExpr, ty: &FieldType, expr: &Expr) -> Result<TypedExpr, Failure> {
@@ -243,9 +232,10 @@ fn check(expr: &Expr, scope: &Scope<'_>) -> Result<TypedExpr, Failure> {
             _ => Operator::Call(*function),
         },
         ExprKind::In { items, .. } if !items.iter().all(is_constant) => {
-            return Err(refuse(unsupported::message(
+            return Err(Failure::unsupported(
                 "IN with items that are not constants",
-            )));
+                expr.span,
+            ));
         }
         ExprKind::In { negated, .. } => Operator::In { negated: *negated },
         ExprKind::Between { negated, .. } => Operator::Between { negated: *negated },
@@ -263,7 +253,26 @@ fn check(expr: &Expr, scope: &Scope<'_>) -> Result<TypedExpr, Failure> {
             _ => check(operand, scope)?,
         });
     }
+    if let Some(feature) = unsupported_feature(operator, &operands) {
+        return Err(Failure::unsupported(&feature, expr.span));
+    }
     apply(operator, operands).map_err(refuse)
+}
+
+/// Names an operation that a server may accept, but the node does not.
+fn unsupported_feature(operator: Operator, operands: &[TypedExpr]) -> Option<String> {
+    use Scalar::{Bool, Datetime, Duration};
+
+    let types: Option<Vec<Scalar>> = operands.iter().map(|operand| scalar(&operand.ty)).collect();
+    match (operator, types.as_deref()) {
+        (Operator::Call(Function::IsNull), _) => None,
+        (_, None) => Some("operations on lists".to_owned()),
+        (
+            Operator::Cast(to @ (Bool | Datetime | Duration)),
+            Some([from @ (Bool | Datetime | Duration)]),
+        ) if *from != to => Some(format!("{} AS {}", from.keyword(), to.keyword())),
+        _ => None,
+    }
 }
 
 fn is_constant(expr: &Expr) -> bool {
@@ -282,8 +291,8 @@ fn apply(operator: Operator, operands: Vec<TypedExpr>) -> Result<TypedExpr, Stri
     let result = if operator == Operator::Call(Function::IsNull) && operands.len() == 1 {
         Scalar::Bool
     } else {
-        let types = operands.iter().map(|operand| scalar(&operand.ty));
-        result_type(operator, &types.collect::<Result<Vec<_>, _>>()?)?
+        let types = operands.iter().filter_map(|operand| scalar(&operand.ty));
+        result_type(operator, &types.collect::<Vec<_>>())?
     };
     let nullable = match operator {
         Operator::Call(Function::IsNull)
@@ -301,10 +310,10 @@ fn apply(operator: Operator, operands: Vec<TypedExpr>) -> Result<TypedExpr, Stri
     })
 }
 
-fn scalar(ty: &FieldType) -> Result<Scalar, String> {
+fn scalar(ty: &FieldType) -> Option<Scalar> {
     match ty {
-        FieldType::Scalar(scalar) => Ok(*scalar),
-        _ => Err(unsupported::message("operations on lists")),
+        FieldType::Scalar(scalar) => Some(*scalar),
+        _ => None,
     }
 }
 
@@ -335,7 +344,14 @@ fn result_type(operator: Operator, types: &[Scalar]) -> Result<Scalar, String> {
     let result = match (operator, types) {
         (Operator::And | Operator::Or | Operator::Not, _) => Some(Bool),
         (Negate, [signed @ (I8 | I16 | I32 | I64 | F32 | F64 | Duration)]) => Some(*signed),
-        (Cast(to), [from]) => return check_cast(*from, to),
+        (Cast(to), [from]) if *from == Bytes || to == Bytes => {
+            return Err(format!(
+                "{} AS {} is not defined",
+                from.keyword(),
+                to.keyword()
+            ));
+        }
+        (Cast(to), [_]) => Some(to),
         (In { .. } | Binary(Equal | NotEqual | Distinct | NotDistinct), _) => {
             common().map(|_| Some(Bool))?
         }
@@ -357,18 +373,4 @@ fn result_type(operator: Operator, types: &[Scalar]) -> Result<Scalar, String> {
         let types: Vec<_> = types.iter().map(|ty| ty.keyword()).collect();
         format!("{name} is not defined for ({})", types.join(", "))
     })
-}
-
-fn check_cast(from: Scalar, to: Scalar) -> Result<Scalar, String> {
-    use Scalar::{Bool, Bytes, Datetime, Duration};
-
-    let cast = format!("{} AS {}", from.keyword(), to.keyword());
-    match (from, to) {
-        (Bytes, _) | (_, Bytes) => Err(format!("{cast} is not defined")),
-        // It is not known whether Nervix accepts these casts.
-        (Bool | Datetime | Duration, Bool | Datetime | Duration) if from != to => {
-            Err(unsupported::message(&cast))
-        }
-        _ => Ok(to),
-    }
 }

@@ -3,13 +3,15 @@
 use nervix_wire::types::{Diagnostic, SourceSpan};
 
 use crate::plexus::ast::Name;
-use crate::plexus::{Span, SyntaxError};
+use crate::plexus::{unsupported, ErrorKind, Span, SyntaxError};
 
 /// A refused statement.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Failure {
     pub message: String,
     pub diagnostics: Vec<Diagnostic>,
+    /// The feature that the node lacks, if that is the cause.
+    pub unsupported: Option<String>,
 }
 
 impl Failure {
@@ -18,6 +20,7 @@ impl Failure {
         Self {
             message: message.into(),
             diagnostics: Vec::new(),
+            unsupported: None,
         }
     }
 
@@ -25,8 +28,12 @@ impl Failure {
         let message = message.into();
         Self {
             diagnostics: vec![diagnostic(message.clone(), span)],
-            message,
+            ..Self::new(message)
         }
+    }
+
+    pub(crate) fn unsupported(feature: &str, span: Span) -> Self {
+        unsupported::error(feature, span).into()
     }
 
     pub(crate) fn name(message: impl Into<String>, name: &Name) -> Self {
@@ -35,20 +42,23 @@ impl Failure {
 
     /// Adds context and drops the spans, for an error that originates in another statement.
     pub(crate) fn with_context(self, context: &str) -> Self {
-        Self::new(format!("{context}: {}", self.message))
+        Self {
+            unsupported: self.unsupported,
+            ..Self::new(format!("{context}: {}", self.message))
+        }
     }
 }
 
 impl From<SyntaxError> for Failure {
     fn from(error: SyntaxError) -> Self {
-        let message = match error.lexical {
-            // Valid Plexus outside the node's subset is not a syntax error.
-            _ if error.message.contains("loopback node") => error.message.clone(),
-            true => "lex error".to_owned(),
-            false => "parse error".to_owned(),
+        let (message, unsupported) = match error.kind {
+            ErrorKind::Lexical => ("lex error".to_owned(), None),
+            ErrorKind::Grammar => ("parse error".to_owned(), None),
+            ErrorKind::Unsupported(feature) => (error.message.clone(), Some(feature)),
         };
         Self {
             message,
+            unsupported,
             ..Self::at(error.message, error.span)
         }
     }

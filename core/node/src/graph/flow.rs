@@ -22,7 +22,7 @@ use super::ipc::{self, DefectKind};
 use super::ledger::{not_admitted, slice_origins, Ledger, Origin, Queued};
 use super::relay::{Outbox, RelayBatch, RelayState, MAX_WAITING_BYTES};
 use super::state::Materialized;
-use crate::plexus::ast::{Kind, Model};
+use crate::plexus::ast::{Kind, Model, StopLimit};
 use nervix_wire::types::SubmissionRefusal;
 
 /// Maximum rows per submitted batch.
@@ -71,6 +71,38 @@ impl Consumer {
     }
 }
 
+/// A STOP that waits for the domain to drain.
+#[derive(Debug, Clone)]
+pub(crate) struct Stop {
+    /// Its execution reference.
+    pub waiter: String,
+    started: Now,
+    limit: Option<StopLimit>,
+}
+
+impl Stop {
+    pub(crate) fn new(waiter: String, started: Now, limit: Option<StopLimit>) -> Self {
+        Self {
+            waiter,
+            started,
+            limit,
+        }
+    }
+
+    fn deadline(&self) -> Option<Now> {
+        let (StopLimit::Enforce(nanos) | StopLimit::Cancel(nanos)) = self.limit?;
+        Some(self.started.after(nanos))
+    }
+
+    fn is_due(&self, now: Now) -> bool {
+        self.deadline().is_some_and(|deadline| deadline <= now)
+    }
+
+    pub(crate) fn is_enforced(&self, now: Now) -> bool {
+        matches!(self.limit, Some(StopLimit::Enforce(_))) && self.is_due(now)
+    }
+}
+
 /// Everything that runs in one generation of a domain.
 #[derive(Debug, Clone)]
 pub(crate) struct Flow {
@@ -85,8 +117,8 @@ pub(crate) struct Flow {
     served: u64,
     /// Emitters set up so far.
     emitters_started: u64,
-    /// Admission is closed, and the domain stops once it has drained.
-    pub stopping: bool,
+    /// While any STOP waits, admission is closed and nothing is held back for a flush.
+    pub stops: Vec<Stop>,
     pub ledger: Ledger,
 }
 
@@ -143,7 +175,7 @@ impl Flow {
             consumers: BTreeMap::new(),
             served: 0,
             emitters_started: 0,
-            stopping: false,
+            stops: Vec::new(),
             ledger: Ledger::default(),
         };
         flow.sync(catalog)?;
@@ -368,27 +400,59 @@ impl Flow {
         }
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        !self.stops.is_empty()
+    }
+
     /// Closes admission and starts draining.
-    pub(crate) fn begin_stop(&mut self) {
-        self.stopping = true;
-        let names: Vec<String> = self.ingestors.keys().cloned().collect();
-        for name in names {
-            self.suspend(&name, true);
-        }
+    pub(crate) fn begin_stop(&mut self, stop: Stop) {
+        self.stops.push(stop);
+        self.set_draining(true);
         let mut outbox = Outbox::new();
         for ingestor in self.ingestors.values_mut() {
             ingestor.flush_all(&mut outbox);
         }
         self.forward(outbox);
-        for emitter in self.emitters.values_mut() {
-            emitter.flush_now();
+    }
+
+    /// Removes the STOPs whose time is over. Admission reopens if no other waits.
+    pub(crate) fn cancel_stops(&mut self, now: Now) -> Vec<Stop> {
+        let (cancelled, waiting) = std::mem::take(&mut self.stops)
+            .into_iter()
+            .partition(|stop| stop.is_due(now));
+        self.stops = waiting;
+        if !self.is_stopping() {
+            self.set_draining(false);
         }
+        cancelled
+    }
+
+    fn set_draining(&mut self, draining: bool) {
+        let names: Vec<String> = self.ingestors.keys().cloned().collect();
+        for name in names {
+            self.suspend(&name, draining);
+        }
+        for emitter in self.emitters.values_mut() {
+            emitter.set_draining(draining);
+        }
+    }
+
+    /// Describes the work that stopping now would cut.
+    pub(crate) fn unfinished(&self) -> Vec<String> {
+        let ingestors = self.ingestors.keys().filter_map(|name| {
+            let batches = self.ledger.counts(name).outstanding_batches;
+            (batches > 0).then(|| format!("ingestor '{name}', outstanding batches: {batches}"))
+        });
+        let emitters = self.emitters.iter().filter_map(|(name, emitter)| {
+            let batches = emitter.retained_count();
+            (batches > 0).then(|| format!("emitter '{name}', retained batches: {batches}"))
+        });
+        ingestors.chain(emitters).collect()
     }
 
     pub(crate) fn is_drained(&self) -> bool {
         let mut relays = self.relays.values();
-        self.stopping
-            && self.ledger.is_settled()
+        self.ledger.is_settled()
             && relays.all(|relay| relay.waiting.is_empty() && relay.entered.is_empty())
             && self.emitters.values().all(EmitterState::is_empty)
     }
@@ -763,10 +827,11 @@ impl Flow {
                 relay.traffic.record(moment.now, batch.rows(), batch.bytes);
                 self.ledger.add_shares(&batch.origins, relay.attached);
                 self.ledger.acknowledge(moment.now, &batch.origins);
-                if let Some(last) = batch.rows().checked_sub(1).filter(|_| relay.materialized) {
-                    let time = moment.time.unwrap_or(moment.now.0);
+                let arrival = moment.time.unwrap_or(moment.now.0);
+                if let Some((row, time)) = batch.latest_row(arrival).filter(|_| relay.materialized)
+                {
                     let state = states.entry(name.clone()).or_default();
-                    state.store(&batch.source, batch.key.as_ref(), last, time);
+                    state.store(&batch.source, batch.key.as_ref(), row, time);
                 }
                 if let Some(readers) = readers.as_deref_mut() {
                     let deliveries = deliver_to_readers(&batch, moment.time, readers);
@@ -836,6 +901,7 @@ impl Flow {
             .values()
             .filter_map(EmitterState::next_wake)
             .chain(self.ledger.next_deadline())
+            .chain(self.stops.iter().filter_map(Stop::deadline))
             .chain(flushes)
             .min()
     }

@@ -32,6 +32,7 @@ struct Buffer {
     key: Option<Arc<BranchKey>>,
     batches: Vec<RecordBatch>,
     origins: Vec<Origin>,
+    times: Vec<i64>,
     bytes: usize,
     /// In logical time.
     deadline: i64,
@@ -52,6 +53,8 @@ pub(crate) struct IngestorState {
 struct RouteState {
     relay: String,
     input: Arc<[Field]>,
+    /// The input column of TIMESTAMP AT.
+    time_column: Option<usize>,
     compiled: CompiledRoute,
     flush: Flush,
     buffers: BTreeMap<BufferKey, Buffer>,
@@ -89,6 +92,7 @@ impl IngestorState {
             routes.push(RouteState {
                 relay: route.relay.text.clone(),
                 input: Arc::clone(&fields),
+                time_column: timestamp.as_ref().map(|(column, _)| *column),
                 compiled: compile_route(catalog, ingestor, route)?,
                 flush: route.flush,
                 buffers: BTreeMap::new(),
@@ -137,14 +141,7 @@ impl IngestorState {
         let Some((column, name)) = &self.timestamp else {
             return;
         };
-        let Some(times) = batch
-            .columns()
-            .get(*column)
-            .and_then(|array| array.as_primitive_opt::<TimestampNanosecondType>())
-        else {
-            return;
-        };
-        for (row, time) in times.values().iter().enumerate() {
+        for (row, time) in event_times(batch, Some(*column)).iter().enumerate() {
             if !admission.admits(*time) {
                 failures.insert(
                     row,
@@ -187,6 +184,14 @@ impl IngestorState {
             .flat_map(|route| route.buffers.values())
             .flat_map(|buffer| &buffer.origins)
     }
+}
+
+/// Returns the values of the TIMESTAMP AT column, or none if there is no such column.
+fn event_times(batch: &RecordBatch, column: Option<usize>) -> &[i64] {
+    column
+        .and_then(|column| batch.columns().get(column))
+        .and_then(|array| array.as_primitive_opt::<TimestampNanosecondType>())
+        .map_or(&[], |times| times.values())
 }
 
 impl RouteState {
@@ -244,6 +249,7 @@ impl RouteState {
             submission: Some(submission),
             rows,
         }];
+        let times = event_times(batch, self.time_column);
         for group in groups {
             let origin = Origin {
                 submission: Some(submission),
@@ -251,7 +257,8 @@ impl RouteState {
             };
             let rows = arrays::select(&output, &group.rows).map_err(|error| error.to_string())?;
             ledger.add_shares(&[origin], 1);
-            self.buffer(rows, group.key, origin, moment, outbox);
+            let times = group.rows.iter().filter_map(|row| times.get(*row).copied());
+            self.buffer(rows, times.collect(), group.key, origin, moment, outbox);
         }
         let failed = Failed {
             fields: &self.input,
@@ -272,6 +279,7 @@ impl RouteState {
     fn buffer(
         &mut self,
         rows: RecordBatch,
+        times: Vec<i64>,
         key: Option<Arc<BranchKey>>,
         origin: Origin,
         moment: Moment,
@@ -280,7 +288,7 @@ impl RouteState {
         let max_bytes = self.flush_bytes();
         let Flush::Each { every_nanos, .. } = self.flush else {
             let batch = RelayBatch::new(rows, self.compiled.program.fields(), key, vec![origin]);
-            outbox.push((self.relay.clone(), batch));
+            outbox.push((self.relay.clone(), RelayBatch { times, ..batch }));
             return;
         };
         if rows.num_rows() == 0 {
@@ -297,12 +305,14 @@ impl RouteState {
                 key,
                 batches: Vec::new(),
                 origins: Vec::new(),
+                times: Vec::new(),
                 bytes: 0,
                 deadline,
             }
         });
         buffer.bytes = buffer.bytes.saturating_add(arrays::data_bytes(&rows));
         buffer.batches.push(rows);
+        buffer.times.extend(times);
         push_origin(&mut buffer.origins, origin);
         if buffer.bytes >= max_bytes {
             self.flush_one(&buffer_key, outbox);
@@ -340,7 +350,12 @@ impl RouteState {
                 let part = batch.slice(row, rows);
                 let key = buffer.key.clone();
                 let part = RelayBatch::new(part, self.compiled.program.fields(), key, origins);
-                outbox.push((self.relay.clone(), part));
+                let times = buffer
+                    .times
+                    .get(start..start + rows)
+                    .unwrap_or_default()
+                    .to_vec();
+                outbox.push((self.relay.clone(), RelayBatch { times, ..part }));
                 row += rows;
                 start += rows;
             }

@@ -69,8 +69,9 @@ use expr::{Context, Scope};
 pub(crate) struct ClusterStatus {
     /// Selects the available types and the syntax of SHOW CREATE.
     pub protocol: ProtocolVersion,
-    /// Whether STOP drains in-flight rows.
-    pub drains_on_stop: bool,
+    /// The execution reference of a command that can wait for a domain to drain. Without one, STOP
+    /// takes effect at once.
+    pub waiter: Option<String>,
     pub nodes: Vec<NodeStatus>,
 }
 
@@ -93,6 +94,8 @@ pub(crate) struct StatementResult {
     pub disposition: Disposition,
     pub message: String,
     pub diagnostics: Vec<Diagnostic>,
+    /// The feature that the node lacks, if that is why the statement failed.
+    pub unsupported: Option<String>,
     /// Set by DESCRIBE RESOURCE.
     pub resource: Option<ResourceDescription>,
     /// Set by SHOW RELAY … MATERIALIZED STATE.
@@ -133,6 +136,7 @@ impl SubscribeError {
         let Failure {
             message,
             diagnostics,
+            ..
         } = failure;
         Self {
             refusal,

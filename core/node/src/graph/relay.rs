@@ -26,6 +26,8 @@ pub(crate) struct RelayBatch {
     pub key: Option<Arc<BranchKey>>,
     pub origins: Vec<Origin>,
     pub bytes: usize,
+    /// The event time of each row, or empty if it is the time of arrival.
+    pub times: Vec<i64>,
 }
 
 impl RelayBatch {
@@ -43,7 +45,16 @@ impl RelayBatch {
             }),
             key,
             origins,
+            times: Vec::new(),
         }
+    }
+
+    /// Returns the index and event time of the latest row. Of equal ones, that is the last.
+    pub(crate) fn latest_row(&self, arrival: i64) -> Option<(usize, i64)> {
+        let timed = self.times.iter().copied().enumerate();
+        timed
+            .max_by_key(|(_, time)| *time)
+            .or_else(|| Some((self.rows().checked_sub(1)?, arrival)))
     }
 
     pub(crate) fn rows(&self) -> usize {

@@ -9,7 +9,7 @@ use super::domain::Domain;
 use super::ids::Now;
 use super::staging::model_kind;
 use super::World;
-use crate::plexus::ast::{Field, FieldType, MessageError, Model, Name};
+use crate::plexus::ast::{Field, FieldType, Kind, MessageError, Model, Name};
 
 const SECOND_NANOS: i64 = 1_000_000_000;
 
@@ -101,7 +101,11 @@ fn type_name(field_type: &FieldType) -> String {
 impl World {
     pub(crate) fn snapshot(&self, domain: &str, now: Now) -> Option<DomainSnapshotObserved> {
         let domain = self.domains.get(domain)?;
-        let entities = domain.catalog.models.keys().map(|(kind, name)| {
+        // As on a server, dataflow nodes appear only in the graph.
+        let models = domain.catalog.models.keys();
+        let others = models
+            .filter(|(kind, _)| !matches!(kind, Kind::Relay | Kind::Ingestor | Kind::Emitter));
+        let entities = others.map(|(kind, name)| {
             let name = name.clone();
             let entity = match model_kind(*kind) {
                 Some(kind) => DomainEntity::ModelEntity(ModelEntity {

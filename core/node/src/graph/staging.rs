@@ -108,7 +108,7 @@ impl TransactionEffect {
             Statement::Start { .. } => Some(TransactionOperation::StartDomainOperation(
                 StartDomainOperation { domain },
             )),
-            Statement::Stop => Some(TransactionOperation::StopDomainOperation(
+            Statement::Stop { .. } => Some(TransactionOperation::StopDomainOperation(
                 StopDomainOperation { domain },
             )),
             _ => None,

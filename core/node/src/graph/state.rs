@@ -1,4 +1,4 @@
-//! Materialized relay state: stores and reports the last row of each branch.
+//! Materialized relay state: stores and reports the latest row of each branch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::plexus::ast::{Assignment, Branches, Field, FieldType as Declared, Sho
 use crate::plexus::units;
 
 /// The maximum and default page sizes.
-const MAX_ROWS: u64 = 10_000;
+const MAX_ROWS: u64 = 1_024;
 const DEFAULT_ROWS: u64 = 1_000;
 
 #[derive(Debug, Clone, Default)]
@@ -45,12 +45,12 @@ struct StoredRow {
     key: Option<Arc<BranchKey>>,
     source: Arc<Source>,
     row: usize,
-    /// The arrival time, in domain time.
+    /// The event time.
     time: i64,
 }
 
 impl Materialized {
-    /// Keeps this row of a batch as the last of its branch.
+    /// Keeps this row of a batch, unless its branch has a row with a later event time.
     pub(crate) fn store(
         &mut self,
         source: &Arc<Source>,
@@ -59,6 +59,13 @@ impl Materialized {
         time: i64,
     ) {
         let branch = key.map_or_else(Vec::new, |key| key.identity.clone());
+        if self
+            .branches
+            .get(&branch)
+            .is_some_and(|kept| kept.time > time)
+        {
+            return;
+        }
         let stored = StoredRow {
             key: key.cloned(),
             source: Arc::clone(source),
@@ -262,9 +269,15 @@ fn page(
 fn schema(view: &RelayView<'_>) -> (RowSchema, StateWatermarkColumns) {
     let mut schema = row_schema(view);
     let low = u32::try_from(schema.fields.len()).unwrap_or(u32::MAX);
-    for name in ["low_watermark", "high_watermark"] {
+    for base in ["ingested_at_low_watermark", "ingested_at_high_watermark"] {
+        let mut name = base.to_owned();
+        let mut suffix = 0;
+        while schema.fields.iter().any(|field| field.name == name) {
+            suffix += 1;
+            name = format!("{base}_{suffix}");
+        }
         schema.fields.push(RowField {
-            name: name.to_owned(),
+            name,
             field_type: FieldType {
                 shape: FieldTypeShape::ScalarFieldType(ScalarFieldType {
                     scalar: ScalarType::Datetime,
@@ -302,7 +315,7 @@ fn selection(view: &RelayView<'_>, branches: &Branches) -> Option<Option<Vec<Cel
     let cell = |field: &Field| {
         let is_target = |assignment: &&Assignment| assignment.target == field.name;
         let value = &requested.iter().find(is_target)?.value;
-        let value = check_key_literal(value, &field.field_type).ok()?;
+        let value = check_key_literal(value, &field.field_type)?;
         let Declared::Scalar(scalar) = field.field_type else {
             return None;
         };

@@ -461,7 +461,9 @@ pub(crate) enum Statement {
         at: Option<StartAt>,
         rate: Option<f64>,
     },
-    Stop,
+    Stop {
+        limit: Option<StopLimit>,
+    },
     ShowCreate {
         kind: Kind,
         name: Name,
@@ -673,4 +675,11 @@ impl PartialEq for Expr {
     fn eq(&self, other: &Self) -> bool {
         self.kind == other.kind
     }
+}
+
+/// What STOP does if the domain has not drained after this many nanoseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StopLimit {
+    Enforce(u64),
+    Cancel(u64),
 }

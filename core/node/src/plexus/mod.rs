@@ -36,8 +36,16 @@ impl Span {
 pub(crate) struct SyntaxError {
     pub message: String,
     pub span: Span,
-    /// Whether the text could not even be split into tokens.
-    pub lexical: bool,
+    pub kind: ErrorKind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    /// The text could not even be split into tokens.
+    Lexical,
+    Grammar,
+    /// The text uses this feature, which a server may have and the node lacks.
+    Unsupported(String),
 }
 
 impl SyntaxError {
@@ -45,7 +53,7 @@ impl SyntaxError {
         Self {
             message: message.into(),
             span,
-            lexical: false,
+            kind: ErrorKind::Grammar,
         }
     }
 }

@@ -11,10 +11,11 @@ use super::ast::{
     AckMode, Assignment, BackupScope, Branch, Branches, Branching, Cut, DeliveryMode, Emitter,
     ExistingUser, Expr, Field, FieldType, Flush, GeneralError, Ingestor, Inherit, Kind,
     MessageError, Model, Name, Omitted, Pace, Relay, RelayChange, RestoreScope, Route, Scalar,
-    Schema, SchemaChange, ShowState, StartAt, Statement, Subscription, Timestamp, Window,
+    Schema, SchemaChange, ShowState, StartAt, Statement, StopLimit, Subscription, Timestamp,
+    Window,
 };
 use super::lex::{tokenize, Symbol, Token, TokenKind};
-use super::{units, unsupported, Span, SyntaxError};
+use super::{units, unsupported, ErrorKind, Span, SyntaxError};
 
 const MAX_NAME_BYTES: usize = 128;
 
@@ -129,6 +130,8 @@ struct Parser<'a> {
     depth: usize,
     /// The protocol version whose grammar applies. None accepts both.
     protocol: Option<ProtocolVersion>,
+    /// The first unsupported feature that was skipped. A syntax error after it takes precedence.
+    skipped: Option<SyntaxError>,
 }
 
 impl<'a> Parser<'a> {
@@ -136,7 +139,7 @@ impl<'a> Parser<'a> {
         Ok(Self {
             text,
             tokens: tokenize(text).map_err(|error| SyntaxError {
-                lexical: true,
+                kind: ErrorKind::Lexical,
                 ..error
             })?,
             at: 0,
@@ -144,6 +147,7 @@ impl<'a> Parser<'a> {
             expected_at: 0,
             depth: 0,
             protocol: None,
+            skipped: None,
         })
     }
 
@@ -219,10 +223,21 @@ impl<'a> Parser<'a> {
             let last = self.index_after(words).and_then(|end| end.checked_sub(1));
             if let Some(last) = last.and_then(|last| self.tokens.get(last)) {
                 let span = Span::new(self.start(), last.span.end);
-                return Err(SyntaxError::new(unsupported::message(words), span));
+                return Err(unsupported::error(words, span));
             }
         }
         Ok(())
+    }
+
+    /// Skips the first words of an unsupported clause, if they come next.
+    fn skip_unsupported(&mut self, words: &str, feature: &str) -> bool {
+        let start = self.start();
+        let found = self.take_unsuggested(words);
+        if found {
+            let error = unsupported::error(feature, self.since(start));
+            self.skipped.get_or_insert(error);
+        }
+        found
     }
 
     /// Returns an error for the next token, listing the expected ones.
@@ -416,8 +431,7 @@ impl<'a> Parser<'a> {
                 self.at += 1;
                 if self.source(span).contains(['e', 'E']) {
                     // Only the newest servers accept one.
-                    return self
-                        .refuse(unsupported::message("numbers with an exponent"), span.start);
+                    return Err(unsupported::error("numbers with an exponent", span));
                 }
                 Ok((self.source(span), span))
             }
@@ -511,10 +525,16 @@ impl<'a> Parser<'a> {
                 span: self.since(start),
             });
             self.record_expected(Expected::End);
-            if self.token().is_none() {
+            let is_last = self.token().is_none();
+            if !is_last {
+                self.expect_symbol(Symbol::Semicolon)?;
+            }
+            if let Some(error) = self.skipped.take() {
+                return Err(error);
+            }
+            if is_last {
                 return Ok(statements);
             }
-            self.expect_symbol(Symbol::Semicolon)?;
         }
     }
 
@@ -559,7 +579,7 @@ impl<'a> Parser<'a> {
         } else if self.take_keyword("START") {
             self.start_domain()
         } else if self.take_keyword("STOP") {
-            Ok(Statement::Stop)
+            self.stop_domain()
         } else if self.take_keyword("SHOW") {
             self.show()
         } else if self.take_keyword("DESCRIBE") {
@@ -680,6 +700,18 @@ impl<'a> Parser<'a> {
     /// Refuses the head of a connector or codec, whatever its prefix.
     fn refuse_connector(&mut self) -> Parsed<()> {
         let start = self.start();
+        let is_endpoint = ["INGESTOR", "EMITTER"]
+            .iter()
+            .any(|kind| self.is_word_at(self.at + 2, kind));
+        // The node has every head with these words, so this one is misspelt.
+        if self.is_word_at(self.at + 1, "PRODUCER")
+            || self.is_word_at(self.at + 1, "CONSUMER")
+            || (self.is_word_at(self.at, "CLIENT") && is_endpoint)
+        {
+            self.at = self.tokens.len().min(self.at + 3);
+            let message = "expected CLIENT PRODUCER INGESTOR or CLIENT CONSUMER EMITTER";
+            return self.refuse(message, start);
+        }
         let kinds = [
             (1, "CLIENT"),
             (1, "CODEC"),
@@ -690,7 +722,8 @@ impl<'a> Parser<'a> {
         for (prefix, kind) in kinds {
             if self.is_word_at(self.at + prefix, kind) {
                 self.at += prefix + 1;
-                return self.refuse(unsupported::message(self.source(self.since(start))), start);
+                let span = self.since(start);
+                return Err(unsupported::error(self.source(span), span));
             }
         }
         Ok(())
@@ -922,6 +955,9 @@ impl<'a> Parser<'a> {
                 self.since(start),
             ));
         }
+        if self.skip_unsupported("GIVE UP AFTER", "GIVE UP AFTER") {
+            self.duration()?;
+        }
         Ok(AckMode {
             window,
             ack_timeout_nanos,
@@ -949,6 +985,9 @@ impl<'a> Parser<'a> {
             .take_keyword("TIMESTAMP")
             .then(|| self.timestamp())
             .transpose()?;
+        if self.skip_unsupported("FILTER WHERE", "FILTER WHERE") {
+            self.expression()?;
+        }
         self.expect_keyword("TO")?;
         let mut routes = vec![self.route()?];
         while self.take_keyword("TO") {
@@ -995,11 +1034,13 @@ impl<'a> Parser<'a> {
     fn emitter(&mut self, head: ProtocolVersion, mut attached: bool) -> Parsed<Emitter> {
         let name = self.new_name()?;
         self.expect_keyword("FROM")?;
-        let relays = self.list(|parser| parser.existing_name(Kind::Relay))?;
-        let start = self.start();
-        if self.take_unsuggested("WHERE") {
-            return self.refuse(unsupported::message("WHERE on an input"), start);
-        }
+        let relays = self.list(|parser| {
+            let relay = parser.existing_name(Kind::Relay)?;
+            if parser.skip_unsupported("WHERE", "WHERE on an input") {
+                parser.expression()?;
+            }
+            Ok(relay)
+        })?;
         if head == ProtocolVersion::Nxel {
             attached = self.take_keyword("ATTACHED") || !self.take_keyword("DETACHED");
         }
@@ -1262,6 +1303,17 @@ impl<'a> Parser<'a> {
             None
         };
         Ok(Statement::Start { at, rate })
+    }
+
+    fn stop_domain(&mut self) -> Parsed<Statement> {
+        let limit = if self.take_versioned("ENFORCE AFTER", ProtocolVersion::Nxel)? {
+            Some(StopLimit::Enforce(self.duration()?))
+        } else if self.take_versioned("CANCEL AFTER", ProtocolVersion::Nxel)? {
+            Some(StopLimit::Cancel(self.duration()?))
+        } else {
+            None
+        };
+        Ok(Statement::Stop { limit })
     }
 
     fn show(&mut self) -> Parsed<Statement> {

@@ -9,7 +9,8 @@ use super::ast::{
     AckMode, Assignment, BackupScope, BinaryOp, Branch, Branches, Cut, DeliveryMode, Emitter,
     ExistingUser, Expr, ExprKind, Field, FieldType, Flush, GeneralError, Ingestor, Inherit,
     MessageError, Model, Name, Omitted, Pace, Relay, RelayChange, RestoreScope, Route, Schema,
-    SchemaChange, ShowState, Source, StartAt, Statement, Subscription, Timestamp, Window,
+    SchemaChange, ShowState, Source, StartAt, Statement, StopLimit, Subscription, Timestamp,
+    Window,
 };
 use super::lex::{quote, quote_field};
 use super::units::{print_duration, print_float, print_size, print_timestamp};
@@ -479,7 +480,15 @@ impl Display for Statement {
                     None => Ok(()),
                 }
             }
-            Statement::Stop => f.write_str("STOP"),
+            Statement::Stop { limit } => match limit {
+                None => f.write_str("STOP"),
+                Some(StopLimit::Enforce(nanos)) => {
+                    write!(f, "STOP ENFORCE AFTER {}", print_duration(*nanos))
+                }
+                Some(StopLimit::Cancel(nanos)) => {
+                    write!(f, "STOP CANCEL AFTER {}", print_duration(*nanos))
+                }
+            },
             Statement::ShowCreate { kind, name } => {
                 write!(f, "SHOW CREATE {} {name}", kind.keyword())
             }

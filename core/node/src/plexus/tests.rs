@@ -196,12 +196,51 @@ fn unsupported_feature_reports_span() {
         ("SET LABELS ON RELAY r { };", "SET LABELS"),
     ] {
         let error = parse(text).unwrap_err();
-        let expected = unsupported::message(missing);
-        assert!(error.message.starts_with(&expected), "{}", error.message);
+        assert_eq!(error, unsupported::error(missing, error.span));
         assert_eq!(text.get(error.span.start..error.span.end), Some(missing));
     }
     // A name may be any of these words.
     assert!(parse("CREATE RELAY user SCHEMA kafka UNBRANCHED").is_ok());
+}
+
+#[test]
+fn misspelling_takes_precedence_over_unsupported_feature() {
+    let ingestor = |filter: &str, set: &str| {
+        format!(
+            "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s \
+             RETRY POLICY BACKOFF 1s MAX 1s ON QUIESCE SUSPEND {filter} TO r SET a = {set}, b = 1 \
+             UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR SEND TO q SET a = {set} TO r INHERIT ALL \
+             UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR SEND TO q SET a = {set} ON GENERAL ERROR \
+             LOG"
+        )
+    };
+    for (text, feature) in [
+        (ingestor("FILTER WHERE a % 2 = 0", "1"), "FILTER WHERE"),
+        (ingestor("", "partial_output.to"), "`partial_output.`"),
+        (ingestor("", "concat(a, [1, 2]) + on"), "concat()"),
+        (ingestor("", "CASE WHEN on THEN to ELSE 0 END"), "CASE"),
+        (ingestor("", "error.fields"), "error.fields"),
+    ] {
+        let kind = parse(&text).unwrap_err().kind;
+        assert_eq!(
+            kind,
+            super::ErrorKind::Unsupported(feature.to_owned()),
+            "{text}"
+        );
+        for keyword in [
+            "CLIENT",
+            "PRODUCER",
+            "INGESTOR",
+            "UNBRANCHED",
+            "FLUSH",
+            "GENERAL",
+            "LOG",
+        ] {
+            let misspelt = text.replace(keyword, &format!("{keyword}E"));
+            let kind = parse(&misspelt).unwrap_err().kind;
+            assert_eq!(kind, super::ErrorKind::Grammar, "{misspelt}");
+        }
+    }
 }
 
 #[test]
@@ -591,14 +630,13 @@ fn expressions() -> impl Strategy<Value = Expr> {
         (0..=i64::MAX as u64).prop_map(ExprKind::Duration),
         (
             names(),
-            proptest::sample::select(vec![
-                Source::Bare,
-                Source::Input,
-                Source::Message,
-                Source::Error
-            ])
+            proptest::sample::select(vec![Source::Bare, Source::Input, Source::Message])
         )
             .prop_map(|(name, source)| ExprKind::Field { source, name }),
+        Just(ExprKind::Field {
+            source: Source::Error,
+            name: "message".to_owned(),
+        }),
     ]
     .prop_map(expr);
     let op = proptest::sample::select(vec![

@@ -1,5 +1,7 @@
 //! The parts of Plexus that the loopback node does not support, by their first words.
 
+use super::{ErrorKind, Span, SyntaxError};
+
 /// Whole statements, looked up where a statement begins.
 pub(crate) const STATEMENTS: &[&str] = &[
     "ALTER BRANCH",
@@ -68,8 +70,6 @@ pub(crate) const PARTS: &[&str] = &[
     "WEBSOCKETS",
     "ZEROMQ",
     // Clauses and types.
-    "CANCEL AFTER",
-    "ENFORCE AFTER",
     "FILTER WHERE",
     "FORMAT",
     "GIVE UP AFTER",
@@ -90,7 +90,29 @@ pub(crate) const EXPRESSIONS: &[&str] = &[
     "UDF",
 ];
 
-/// Returns the message that refuses an unsupported feature.
-pub(crate) fn message(feature: &str) -> String {
-    format!("the loopback node does not support {feature}; try this on a Nervix server")
+/// Words that end an expression when they follow an operand outside all brackets.
+pub(crate) const AFTER_EXPRESSIONS: &[&str] = &[
+    "ATTACHED",
+    "BATCH",
+    "BRANCHED",
+    "COLLECT",
+    "DETACHED",
+    "FLUSH",
+    "INVOKE",
+    "ON",
+    "TO",
+    "UNBRANCHED",
+    "USING",
+    "WHERE",
+];
+
+/// Returns the error that refuses an unsupported feature.
+pub(crate) fn error(feature: &str, span: Span) -> SyntaxError {
+    SyntaxError {
+        message: format!(
+            "the loopback node does not support {feature}; try this on a Nervix server"
+        ),
+        span,
+        kind: ErrorKind::Unsupported(feature.to_owned()),
+    }
 }

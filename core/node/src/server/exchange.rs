@@ -6,7 +6,7 @@ use std::time::Duration;
 use h2::RecvStream;
 use nervix_wire::types::{
     CancelOutcome, CancelState, CancellationStage, ClientMessage, ClientRequest,
-    CommandDisposition, DomainClockAttachDisposition, DomainClockAttachOutcome,
+    CommandDisposition, CommandOutcome, DomainClockAttachDisposition, DomainClockAttachOutcome,
     DomainClockAttachRefusal, DomainClockAttachRefused, DomainClockDetachDisposition,
     DomainClockDetachOutcome, DomainList, DomainNotFound, DomainSelected, DomainSelection,
     DomainSelectionOutcome, Reply, ReplyBody, RequestCancelled, RequestRejected, RequestRejection,
@@ -565,8 +565,8 @@ async fn process(
     // Read this now, because the request may no longer be in flight after it executes.
     let (leader_move, cut) = session.post_execution_faults(request_id);
     let forced = cluster.faults.injected_reply(session.fault_site(), kind);
-    let stops = stopped_domain(&request);
-    let handled = match forced {
+    let stop = stop_reference(&request);
+    let mut handled = match forced {
         Some(forced) if !forced.execute => {
             if let (
                 ClientRequest::SubmitBatchRequest(request),
@@ -598,10 +598,13 @@ async fn process(
         session.outbox.finish(finish, false);
         return;
     }
-    let stops = stops.filter(|_| is_completed(&handled));
-    if let (Some(domain), Some(cancelled)) = (stops, session.cancellation(request_id)) {
+    if let (Some(reference), Some(outcome), Some(cancelled)) = (
+        stop,
+        completed_outcome(&mut handled),
+        session.cancellation(request_id),
+    ) {
         tokio::select! {
-            () = cluster.wait_until_stopped(&domain) => {}
+            () = cluster.finish_stop(&reference, outcome) => {}
             () = cancelled.notified() => {}
         }
     }
@@ -619,28 +622,27 @@ async fn process(
     }
 }
 
-/// Returns the domain that a command stops. The reply waits until it has stopped.
-fn stopped_domain(request: &ClientRequest) -> Option<String> {
+/// Returns the execution reference of a STOP, whose reply waits until the domain has drained.
+fn stop_reference(request: &ClientRequest) -> Option<String> {
     let ClientRequest::CommandRequest(request) = request else {
         return None;
     };
-    let domain = request.domain.clone()?;
     let stops = matches!(
-        TransactionEffect::classify(Some(&domain), &request.query),
+        TransactionEffect::classify(request.domain.as_deref(), &request.query),
         TransactionEffect::Operation(TransactionOperation::StopDomainOperation(_))
     );
-    stops.then_some(domain)
+    stops.then(|| request.execution_reference.clone())
 }
 
-fn is_completed(response: &Answered<Answer>) -> bool {
-    let Answered::Now(answer) = response else {
-        return false;
+fn completed_outcome(response: &mut Answered<Answer>) -> Option<&mut CommandOutcome> {
+    let Answered::Now(Answer {
+        body: ReplyBody::CommandOutcome(outcome),
+        ..
+    }) = response
+    else {
+        return None;
     };
-    matches!(
-        &answer.body,
-        ReplyBody::CommandOutcome(outcome)
-            if matches!(outcome.disposition, CommandDisposition::CommandCompleted(_))
-    )
+    matches!(outcome.disposition, CommandDisposition::CommandCompleted(_)).then_some(outcome)
 }
 
 fn handle(

@@ -161,7 +161,7 @@ async fn invalid_upload_installs_nothing(protocol: ProtocolVersion) {
     assert_eq!(reply.request_id, None);
     assert_eq!(upload_failure(&reply).failure, UploadFailure::InvalidStream);
     let description = node.describe("d", "RESOURCE x").await;
-    assert_eq!(description[1], "latest version: none");
+    assert_eq!(description[1], "latest: none");
 }
 
 // rule: U-4
@@ -180,7 +180,7 @@ async fn follower_redirects_upload_at_start(protocol: ProtocolVersion) {
 
 // rule: T-4
 async fn every_call_needs_credentials(protocol: ProtocolVersion) {
-    let node = Node::start(protocol, &["--password", "secret"]).await;
+    let node = Node::with_accounts(protocol, &json!({"default": "secret"}));
     for method in ["UploadResource", "DownloadBackup", "RestoreBackup"] {
         let path = format!("/nervix.session.Session/{method}");
         let mut refused_call = call(&node.address(0), &path, None).await.unwrap();
@@ -521,7 +521,7 @@ async fn restore_resumes_generation(protocol: ProtocolVersion) {
     let description = node.describe("d", "DOMAIN").await;
     assert_eq!(description[1..3], ["status: running", "start version: 2"]);
     let description = node.describe("d", "RESOURCE x").await;
-    assert_eq!(description[1], "latest version: 1");
+    assert_eq!(description[1], "latest: 1");
 }
 
 // rule: RP-2, RP-4, RP-5
@@ -664,17 +664,17 @@ async fn failed_restore_keeps_only_applied_steps(protocol: ProtocolVersion) {
 
 // rule: RP-4
 async fn restore_handles_existing_users(protocol: ProtocolVersion) {
-    let accounts = ["--password", "a", "--user", "ann", "--password", "b"];
+    let accounts = json!({"default": "a", "ann": "b"});
     // default:a
     let default = Some("Basic ZGVmYXVsdDph");
-    let from = Node::start(protocol, &accounts).await;
+    let from = Node::with_accounts(protocol, &accounts);
     let archive = {
         let outcome = command_as(&from, default, "BACKUP CLUSTER TO 'all';").await;
         assert_eq!(outcome.backup.unwrap().users, Some(2));
         let reference = outcome.execution_reference;
         joined(&download_as(&from.address(0), &reference, default).await.0)
     };
-    let node = Node::start(protocol, &["--password", "a"]).await;
+    let node = Node::with_accounts(protocol, &json!({"default": "a"}));
     for (clause, expected) in [
         ("", None),
         (" ON EXISTING USER SKIP", Some((1, 1, 0))),

@@ -376,7 +376,7 @@ async fn followers_redirect_commands_and_serve_reads(protocol: ProtocolVersion) 
 
 // rule: T-4, T-5
 async fn password_requires_credentials(protocol: ProtocolVersion) {
-    let node = Node::start(protocol, &["--password", "secret"]).await;
+    let node = Node::with_accounts(protocol, &json!({"default": "secret"}));
     let address = node.address(0);
     let exchange = "/nervix.session.Session/Exchange";
     let right = "Basic ZGVmYXVsdDpzZWNyZXQ=";
@@ -466,6 +466,28 @@ async fn sigterm_notifies_sessions(protocol: ProtocolVersion) {
     assert_eq!(ending.reason, SessionEndReason::ServerShuttingDown);
     assert_eq!(session.end().await, CallEnd::Status(0));
     assert!(node.wait_for_exit().await.success());
+}
+
+#[tokio::test]
+async fn control_endpoint_needs_its_token() {
+    let node = Node::start(ProtocolVersion::Nxel, &[]).await;
+    let other = Node::start(ProtocolVersion::Nxel, &[]).await;
+    let body = json!({"statement": "CREATE DOMAIN intruder;"}).to_string();
+    let (_, token) = node.control();
+    for prefix in [
+        "",
+        "/",
+        &format!("{}/", &token[1..]),
+        &format!("{}/", other.control().1),
+    ] {
+        let (status, _) = node.http("POST", &format!("{prefix}execute"), &body).await;
+        assert_eq!(status, 403);
+        assert_eq!(
+            node.http("GET", &format!("{prefix}health"), "").await.0,
+            403
+        );
+    }
+    assert_eq!(node.get("health").await["domains"], json!([]));
 }
 
 #[tokio::test]

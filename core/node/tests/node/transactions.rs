@@ -454,22 +454,9 @@ async fn takeover_is_reported_once(protocol: ProtocolVersion) {
 
 // rule: X-6
 async fn attach_refusal_reasons(protocol: ProtocolVersion) {
-    let node = Node::start(
-        protocol,
-        &[
-            "--user",
-            "ann",
-            "--password",
-            "a",
-            "--user",
-            "bob",
-            "--password",
-            "b",
-        ],
-    )
-    .await
-    .with_relay()
-    .await;
+    let node = Node::with_accounts(protocol, &json!({"ann": "a", "bob": "b"}))
+        .with_relay()
+        .await;
     let path = "/nervix.session.Session/Exchange";
     // ann:a and bob:b
     let mut ann = crate::support::call(&node.address(0), path, Some("Basic YW5uOmE="))

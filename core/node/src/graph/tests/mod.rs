@@ -39,7 +39,7 @@ const NOW: Now = Now(1_767_225_600_000_000_000);
 fn cluster() -> ClusterStatus {
     ClusterStatus {
         protocol: ProtocolVersion::Nxel,
-        drains_on_stop: false,
+        waiter: None,
         nodes: vec![NodeStatus {
             name: "node-1".to_string(),
             grpc_uri: "http://127.0.0.1:1".to_string(),

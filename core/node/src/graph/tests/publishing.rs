@@ -283,29 +283,19 @@ fn same_name_subscriptions_are_independent() {
 }
 
 #[test]
-fn sampling_takes_an_even_share_of_batches() {
+fn sampling_draws_for_each_row() {
     let mut world = world(BRANCHED);
-    for rate in ["1.0", "0.5", "0.1", "0.3"] {
-        let share: f64 = rate.parse().unwrap();
+    let rows = format!("[{}]", ["{\"id\":1,\"k\":\"a\"}"; 5_000].join(","));
+    // The bounds are more than nine standard deviations wide.
+    for (rate, expected) in [("0.0", 0..=0), ("0.1", 300..=700), ("1.0", 5_000..=5_000)] {
         let opened = subscribe(
             &mut world,
             &format!("CREATE SUBSCRIPTION n TO r BATCH SAMPLE RATE {rate}"),
         );
-        let mut delivered = 0;
-        for _ in 0..50 {
-            // Two branches are two batches of the relay.
-            let published = publish(
-                &mut world,
-                "r",
-                "[{\"id\":1,\"k\":\"a\"},{\"id\":2,\"k\":\"b\"},{\"id\":3,\"k\":\"b\"}]",
-            );
-            delivered += published
-                .deliveries
-                .iter()
-                .map(|delivery| delivery.frames.len())
-                .sum::<usize>();
-        }
-        assert_eq!(delivered as f64, (share * 100.0).round(), "{rate}");
+        let deliveries = publish(&mut world, "r", &rows).deliveries;
+        let frames = deliveries.iter().flat_map(|delivery| &delivery.frames);
+        let delivered: usize = frames.map(|frame| frame.row_count()).sum();
+        assert!(expected.contains(&delivered), "{rate}: {delivered}");
         assert!(world.unsubscribe(opened.id));
     }
 }

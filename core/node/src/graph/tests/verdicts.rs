@@ -19,10 +19,10 @@ fn accepts(world: &mut World, statement: &str) -> bool {
         Ok(Statement::Use { .. } | Statement::ListDomains) => true,
         Ok(Statement::CreateSubscription(_)) => world.subscribe(DOMAIN, statement).is_ok(),
         _ => {
-            world
-                .execute(NOW, &cluster(), Some(DOMAIN), statement)
-                .disposition
-                != Disposition::Failed
+            let result = world.execute(NOW, &cluster(), Some(DOMAIN), statement);
+            // The fixtures would omit an unsupported statement instead of failing.
+            assert_eq!(result.unsupported, None, "{statement}");
+            result.disposition != Disposition::Failed
         }
     }
 }
@@ -60,7 +60,14 @@ fn compare(cases: &str, count: usize, judge: fn(&mut World, &Value, &Value) -> V
 /// Returns the ids of the rows that pass a condition, or None if it is refused.
 fn passing_ids(world: &mut World, condition: &str, rows: &Value) -> Option<Vec<usize>> {
     let statement = format!("CREATE SUBSCRIPTION s TO samples WHERE {condition};");
-    let opened = world.subscribe(DOMAIN, &statement).ok()?;
+    let opened = world.subscribe(DOMAIN, &statement);
+    let refusal = opened.as_ref().err().map_or("", |error| &error.message);
+    // Whether `branch.` is valid depends on where it stands, which the node does not check.
+    assert!(
+        !refusal.contains("loopback node") || condition.contains("branch."),
+        "{condition}"
+    );
+    let opened = opened.ok()?;
     let published = world.publish_json(NOW, DOMAIN, "samples", rows).unwrap();
     world.unsubscribe(opened.id);
     let ids = published

@@ -5,7 +5,7 @@ use nervix_wire::ProtocolVersion;
 use super::{Expected, Parsed, Parser};
 use crate::plexus::ast::{BinaryOp, Expr, ExprKind, Function, Name, Scalar, Source};
 use crate::plexus::lex::{is_reserved, Symbol, TokenKind};
-use crate::plexus::{units, unsupported, SyntaxError};
+use crate::plexus::{units, unsupported, ErrorKind, SyntaxError};
 
 /// Deeper expressions are refused, since everything that walks one recurses.
 const MAX_DEPTH: usize = 96;
@@ -30,7 +30,48 @@ const PRODUCTS: &[(Symbol, BinaryOp)] = &[
 type Rule<P> = fn(&mut P) -> Parsed<Expr>;
 
 impl Parser<'_> {
+    /// Parses a whole expression. An unsupported one is skipped, so that the rest of the statement
+    /// is still checked.
     pub(super) fn expression(&mut self) -> Parsed<Expr> {
+        let first = self.at;
+        let start = self.start();
+        match self.disjunction() {
+            Err(error) if matches!(error.kind, ErrorKind::Unsupported(_)) => {
+                self.skipped.get_or_insert(error);
+                self.at = first;
+                self.skip_expression();
+                self.finish(ExprKind::Null, start)
+            }
+            parsed => parsed,
+        }
+    }
+
+    fn skip_expression(&mut self) {
+        let mut depth = 0_usize;
+        let mut follows_operand = false;
+        while let Some(token) = self.token() {
+            let text = self.source(token.span);
+            let is_any = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+            let ends = is_any(&[",", ")", "]", "}"])
+                || (follows_operand && is_any(unsupported::AFTER_EXPRESSIONS));
+            if text == ";" || (ends && depth == 0) {
+                return;
+            }
+            let closes = is_any(&[")", "]", "}"]);
+            depth = depth + usize::from(is_any(&["(", "[", "{"])) - usize::from(closes);
+            follows_operand = match token.kind {
+                TokenKind::Symbol(_) | TokenKind::Other => closes,
+                TokenKind::Word if is_reserved(text) => {
+                    is_any(&["END", "TRUE", "FALSE", "NULL"])
+                        || self.is_symbol_at(self.at.wrapping_sub(1), Symbol::Dot)
+                }
+                _ => true,
+            };
+            self.at += 1;
+        }
+    }
+
+    fn disjunction(&mut self) -> Parsed<Expr> {
         self.chain("OR", Self::conjunction, ExprKind::Or)
     }
 
@@ -195,7 +236,7 @@ impl Parser<'_> {
             Some(TokenKind::Word | TokenKind::QuotedName) => self.word_operand()?,
             Some(TokenKind::Symbol(Symbol::Open)) => {
                 self.at += 1;
-                let inner = self.nested(Self::expression)?;
+                let inner = self.nested(Self::disjunction)?;
                 self.expect_symbol(Symbol::Close)?;
                 inner.kind
             }
@@ -257,13 +298,17 @@ impl Parser<'_> {
         }
         match Function::ALL
             .into_iter()
-            .find(|function| function.name() == name.text)
+            .find(|function| function.name().replace('_', "") == name.text.replace('_', ""))
         {
+            Some(function) if function.name() != name.text => self.refuse(
+                format!("did you mean {}()?", function.name()),
+                name.span.start,
+            ),
             Some(function) => Ok(ExprKind::Call {
                 function,
                 arguments: self.arguments()?,
             }),
-            None => self.refuse(unsupported::message(&format!("{name}()")), name.span.start),
+            None => Err(unsupported::error(&format!("{name}()"), name.span)),
         }
     }
 
@@ -274,15 +319,24 @@ impl Parser<'_> {
             "message" => Source::Message,
             "output" => Source::Output,
             "error" => Source::Error,
-            "branch" | "metadata" | "relay_state" => {
-                return self.refuse(unsupported::message(&format!("`{scope}.`")), start);
+            "branch" | "metadata" | "partial_output" | "relay_state" => {
+                return Err(unsupported::error(&format!("`{scope}.`"), scope.span));
             }
             _ => return self.refuse("unknown scope; use input, message, output or error", start),
         };
         self.at += 1;
         let name = self.quotable_field()?.text;
-        if source == Source::Error && matches!(name.as_str(), "class" | "node") {
-            self.require(ProtocolVersion::Nxel, start)?;
+        if source == Source::Error {
+            match name.as_str() {
+                "code" | "message" | "operation" => (),
+                "class" | "node" => self.require(ProtocolVersion::Nxel, start)?,
+                _ => {
+                    return Err(unsupported::error(
+                        &format!("error.{name}"),
+                        self.since(start),
+                    ))
+                }
+            }
         }
         Ok(ExprKind::Field { source, name })
     }
@@ -310,12 +364,12 @@ impl Parser<'_> {
     /// Parses `(a, b)`, which may be empty or end in a comma.
     fn arguments(&mut self) -> Parsed<Vec<Expr>> {
         self.expect_symbol(Symbol::Open)?;
-        self.list_until(Symbol::Close, |parser| parser.nested(Self::expression))
+        self.list_until(Symbol::Close, |parser| parser.nested(Self::disjunction))
     }
 
     fn refuse_sign(&self, sign: &str, feature: &str) -> Parsed<()> {
         match self.token().filter(|token| self.source(token.span) == sign) {
-            Some(token) => Err(SyntaxError::new(unsupported::message(feature), token.span)),
+            Some(token) => Err(unsupported::error(feature, token.span)),
             None => Ok(()),
         }
     }

@@ -50,11 +50,22 @@ impl Node {
         Self::spawn(&[&["--protocol", &name], arguments].concat()).await
     }
 
+    /// Starts a node that requires credentials, given as passwords by user.
+    pub(crate) fn with_accounts(protocol: ProtocolVersion, accounts: &Value) -> Self {
+        let name = protocol.identifier().to_ascii_lowercase();
+        Self::launch(&["--protocol", &name], accounts)
+    }
+
     /// Starts a node whose `arguments` include `--protocol`.
     pub(crate) async fn spawn(arguments: &[&str]) -> Self {
+        Self::launch(arguments, &serde_json::json!({}))
+    }
+
+    fn launch(arguments: &[&str], accounts: &Value) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_nervix-loopback"))
             .args(["--listen", "127.0.0.1:0", "--exit-with-parent"])
             .args(arguments)
+            .env("NERVIX_LOOPBACK_ACCOUNTS", accounts.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -96,13 +107,9 @@ impl Node {
     }
 
     pub(crate) async fn try_post(&self, action: &str, body: Value) -> (u16, Value) {
-        let body = body.to_string();
-        let head = format!(
-            "POST /{action} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\
-         content-length: {}\r\n\r\n",
-            body.len()
-        );
-        self.http(&(head + &body)).await
+        let (_, token) = self.control();
+        self.http("POST", &format!("{token}/{action}"), &body.to_string())
+            .await
     }
 
     pub(crate) async fn counts(&self) -> Value {
@@ -110,21 +117,28 @@ impl Node {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Value {
-        let (status, answer) = self
-            .http(&format!(
-                "GET /{path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n"
-            ))
-            .await;
+        let (_, token) = self.control();
+        let (status, answer) = self.http("GET", &format!("{token}/{path}"), "").await;
         assert_eq!(status, 200);
         answer
     }
 
-    async fn http(&self, request: &str) -> (u16, Value) {
-        let address = self.line["control"]
-            .as_str()
+    /// Returns the control endpoint's address and token.
+    pub(crate) fn control(&self) -> (&str, &str) {
+        let url = self.line["control"].as_str().unwrap();
+        url.strip_prefix("http://")
             .unwrap()
-            .strip_prefix("http://")
-            .unwrap();
+            .split_once('/')
+            .unwrap()
+    }
+
+    pub(crate) async fn http(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
+        let (address, _) = self.control();
+        let request = format!(
+            "{method} /{path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\
+             content-length: {}\r\n\r\n{body}",
+            body.len()
+        );
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
