@@ -34,9 +34,14 @@ def loopback_graph() -> str | os.PathLike[str] | None:
 
 @pytest.fixture
 def loopback_node(
-    loopback_graph: str | os.PathLike[str] | None, pytestconfig: pytest.Config
+    loopback_graph: str | os.PathLike[str] | None,
+    pytestconfig: pytest.Config,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[LoopbackNode | ScratchDomain]:
-    """Run the graph on a new loopback node or, with ``--nervix-server``, in a new domain."""
+    """Run the graph on a new loopback node or, with ``--nervix-server``, in a new domain.
+
+    During the test, the ``NERVIX_*`` variables point ``connect()`` and subprocesses at it.
+    """
     from nervix_ffi.testing import LoopbackNode, ScratchDomain
 
     class ServerNode(ScratchDomain):
@@ -54,6 +59,8 @@ def loopback_node(
         if server is None
         else ServerNode(server, load=loopback_graph)
     ) as node:
+        for name, value in node.environ.items():
+            monkeypatch.setenv(name, value)
         yield node
 
 

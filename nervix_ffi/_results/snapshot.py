@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from nervix_ffi.errors import InvalidArgumentError, ProtocolError
@@ -18,6 +18,9 @@ KINDS = (
 
 #: The kinds that the wire protocol and Plexus name differently.
 _SYNONYMS = {"branch": "parametrizer", "branches": "parametrizer", "lookup": "hash map"}
+
+#: Graph nodes that stand for an external system, or for an edge's missing end.
+_NOT_MODELS = ("client", "unknown")
 
 
 def parse_kind(text: str) -> str:
@@ -63,7 +66,11 @@ class Snapshot:
         """Read the result of nxx_session_snapshot."""
         data = json.loads(text)
         entities = [(name, _SYNONYMS.get(kind, kind)) for name, kind in data["entities"]]
-        return cls(data["domain"], entities, data["graph_json"])
+        snapshot = cls(data["domain"], entities, data["graph_json"])
+        # A server lists relays, ingestors, emitters and processors only in its graph.
+        nodes, _ = snapshot.read_graph()
+        models = {(node.name, node.kind) for node in nodes if node.kind not in _NOT_MODELS}
+        return replace(snapshot, entities=sorted(models.union(entities)))
 
     def read_graph(self) -> tuple[list[Node], list[Edge]]:
         """Decode the graph, ignoring unknown keys. Every edge's ends are among the nodes."""

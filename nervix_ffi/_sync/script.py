@@ -41,6 +41,11 @@ if TYPE_CHECKING:
 #: The default limit of a server.
 MAX_TRANSACTION_STATEMENTS = 256
 
+_TOO_MANY_CHANGES = (
+    "A plan applies consecutive model changes as one transaction, which holds "
+    f"{MAX_TRANSACTION_STATEMENTS} statements by default. Split them into several BEGIN ... COMMIT "
+    "blocks, or run them one at a time with run_script()"
+)
 _STATUS_AFTER = {"start": "running", "stop": "stopped"}
 _NO_EFFECT = ("use", "show", "describe", "lookup", "list")
 _UNCHANGED = "already exists, left unchanged"
@@ -281,10 +286,16 @@ class Plan(Uncopyable):
         return self._transaction
 
     def _append(self, transaction: Transaction, stage: Stage, deadline: Deadline) -> None:
-        for statement in stage.statements:
+        for position, statement in enumerate(stage.statements):
             execution = transaction._prepare(statement.text, line=statement.line)
             with naming_file(statement.file):
-                execution.run(timeout=deadline.remaining(), cancel=deadline.cancel)
+                try:
+                    execution.run(timeout=deadline.remaining(), cancel=deadline.cancel)
+                except CommandFailed as error:
+                    if position != MAX_TRANSACTION_STATEMENTS:
+                        raise
+                    message = f"{error.outcome.message}. {_TOO_MANY_CHANGES}"
+                    raise CommandFailed(replace(error.outcome, message=message)) from None
 
     def _inspect(self, transaction: Transaction, deadline: Deadline) -> Outcome:
         """Refresh the transaction's preview, and raise if its graph does not build."""

@@ -665,7 +665,7 @@ class Session(Uncopyable):
             name: The subscription's name on the server. Defaults to a unique one.
             delivery: How the server treats a slow connection. "BLOCKING", the default, applies
                 backpressure to the relay. "DROPPING" drops rows and reports a gap.
-            sample_rate: The fraction of batches to receive, up to 1.
+            sample_rate: The probability, up to 1, of receiving each row that passes ``where``.
             domain: The relay's domain. Defaults to the session's.
             timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: A token that ends the wait.
@@ -952,12 +952,16 @@ class Session(Uncopyable):
         Args:
             relay: A relay WITH MATERIALIZED STATE.
             key: The key of a single branch, such as ``{"desk": "fx"}``. Defaults to all.
+                The server converts no value, so its fields must be STRING, BOOL, I64, F64 or
+                DURATION. For other types, read all branches and filter the table.
             domain: The relay's domain. Defaults to the session's.
             timeout: Seconds to wait for all pages.
             cancel: A token that ends the wait.
 
         Returns:
-            A pyarrow table with the latest row of each branch.
+            A pyarrow table with the row of each branch that has the latest event time. The
+            server adds the columns ``ingested_at_low_watermark`` and
+            ``ingested_at_high_watermark``, with a numbered suffix if a field has such a name.
 
         Raises:
             CommandFailed: The relay keeps no state, or the state kept changing between pages.

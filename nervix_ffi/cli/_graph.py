@@ -10,10 +10,10 @@ from rich.text import Text
 from rich.tree import Tree
 
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._results.snapshot import Edge, Node, Snapshot
+from nervix_ffi._results.snapshot import Node, Snapshot
 from nervix_ffi._text import printable
 from nervix_ffi.cli._common import as_json, open_session, with_connection
-from nervix_ffi.cli._output import out, print_json, print_status
+from nervix_ffi.cli._output import out, print_json
 
 _COLOURS = {"relay": "cyan", "ingestor": "green", "emitter": "magenta"}
 _SUFFIXES = {".mmd": "mermaid", ".mermaid": "mermaid", ".dot": "dot", ".gv": "dot"}
@@ -21,7 +21,7 @@ _SUFFIXES = {".mmd": "mermaid", ".mermaid": "mermaid", ".dot": "dot", ".gv": "do
 
 def render_tree(snapshot: Snapshot) -> Tree:
     """Draw the graph from its sources. A node with several inputs is expanded once."""
-    nodes, edges = _read_graph(snapshot)
+    nodes, edges = snapshot.read_graph()
     by_id = {node.id: node for node in nodes}
     targets = {edge.target for edge in edges}
     drawn: set[Node] = set()
@@ -51,7 +51,7 @@ def render_mermaid(snapshot: Snapshot) -> str:
         escaped = "".join(c if c.isalnum() or c in " _()" else f"#{ord(c)};" for c in text)
         return f'"{escaped}"'
 
-    nodes, edges = _read_graph(snapshot)
+    nodes, edges = snapshot.read_graph()
     ids = {node.id: f"n{number}" for number, node in enumerate(nodes)}
     lines = ["flowchart LR"]
     lines += (f"  {ids[node.id]}[{quote(f'{node.name} ({node.kind})')}]" for node in nodes)
@@ -68,7 +68,7 @@ def render_dot(snapshot: Snapshot) -> str:
         escaped = printable(text).replace("\\", "\\\\").replace('"', '\\"')
         return f'"{escaped}"'
 
-    nodes, edges = _read_graph(snapshot)
+    nodes, edges = snapshot.read_graph()
     lines = [f"digraph {quote(snapshot.domain)} {{", "  rankdir=LR;"]
     lines += (
         f"  {quote(node.id)} [label={quote(f'{node.name} ({node.kind})')}];" for node in nodes
@@ -77,15 +77,6 @@ def render_dot(snapshot: Snapshot) -> str:
         style = "" if edge.kind == "data" else f" [style=dashed, label={quote(edge.kind)}]"
         lines.append(f"  {quote(edge.source)} -> {quote(edge.target)}{style};")
     return "\n".join([*lines, "}"])
-
-
-def _read_graph(snapshot: Snapshot) -> tuple[list[Node], list[Edge]]:
-    nodes, edges = snapshot.read_graph()
-    if not nodes and any(kind == "relay" for _, kind in snapshot.entities):
-        print_status(
-            "The domain has relays, but the server reported no graph. Is it running?", "yellow"
-        )
-    return nodes, edges
 
 
 @click.command()
@@ -106,7 +97,7 @@ def graph(
     with open_session(connect_options) as session:
         snapshot = session._snapshot(None, Deadline(None, None))
     if json:
-        nodes, edges = _read_graph(snapshot)
+        nodes, edges = snapshot.read_graph()
         print_json({"nodes": [n._asdict() for n in nodes], "edges": [e._asdict() for e in edges]})
     elif syntax is None:
         out.print(render_tree(snapshot))

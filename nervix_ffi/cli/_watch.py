@@ -197,7 +197,7 @@ def follow(
     "--sample-rate",
     metavar="SHARE",
     type=click.FloatRange(0, 1, min_open=True),
-    help="Receive only this share of the batches.",
+    help="Receive only this share of the rows, drawn at random.",
 )
 @as_json
 @with_connection

@@ -93,7 +93,7 @@ class IsolatedGraph:
         self._omitted.setdefault(f"{head.kind} {head.name}", reason)
 
     def omit_change(self, head: Head, reason: str) -> None:
-        """Record an ALTER that is not applied to a part that does run."""
+        """Record a statement or clause that is not applied to a part that does run."""
         self._omitted[str(head)] = reason
 
     def is_omitted(self, head: Head) -> bool:
@@ -127,6 +127,9 @@ class IsolatedGraph:
             if (name := head.name + self._suffix) not in self.domains:
                 self.domains.append(name)
             text = outline.replace(outline.name_index, name)
+            if self._loopback and (index := outline.find("placement")) is not None:
+                self.omit_change(head, "the loopback node lacks PLACEMENT, and runs without it")
+                text = statement.text[: outline.tokens[index - 1].start] + ";"
         elif head.verb in _DOMAIN_VERBS:
             domain = self.select_domain()
             if head.verb == "start":
@@ -175,6 +178,10 @@ class IsolatedGraph:
     def _adapt(self, statement: Statement, outline: Outline) -> str | None:
         """Return the text to run instead of a model statement, or None to leave it out."""
         head = outline.head
+        if _is_misspelt_endpoint(outline):
+            raise InvalidArgumentError(
+                f"{statement}: expected CLIENT PRODUCER INGESTOR or CLIENT CONSUMER EMITTER"
+            )
         if head.kind in _EXTERNAL_KINDS or outline.words[:2] == ["set", "labels"]:
             return None
         if self._loopback and (head.kind in _SERVER_ONLY_KINDS or head.verb in ("rebind", "reset")):
@@ -230,6 +237,16 @@ class IsolatedGraph:
 
 def _creation_rank(model: tuple[Statement, Outline]) -> int:
     return _CREATE_ORDER.get(model[1].head.kind, len(_CREATE_ORDER))
+
+
+def _is_misspelt_endpoint(outline: Outline) -> bool:
+    """Return whether a client endpoint's head would pass for a client's or a connector's."""
+    head = outline.head
+    if head.kind == "client" and not head.connector and head.verb == "create":
+        following = outline.words[outline.name_index + 1 : outline.name_index + 2]
+        return head.name in ("producer", "consumer") and following != ["type"]
+    first, _, second = head.connector.partition(" ")
+    return (first == "client") != (second in ("producer", "consumer"))
 
 
 def _is_client_endpoint(outline: Outline) -> bool:

@@ -12,7 +12,7 @@ import threading
 import urllib.parse
 import weakref
 from collections.abc import Iterable, Sequence
-from http import HTTPStatus
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,7 @@ from nervix_ffi._plexus.outline import Outline
 from nervix_ffi._plexus.statements import Statement
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.errors import Error
+from nervix_ffi.testing._environ import environ_for
 from nervix_ffi.testing._graph import IsolatedGraph
 
 #: The environment variable that overrides the path of the node executable.
@@ -40,11 +41,15 @@ class LoopbackError(Exception):
 
     Attributes:
         status: The HTTP status from the control endpoint, or None if there was no response.
+        unsupported: The feature of Plexus that the node lacks, if it refused a statement for that.
     """
 
-    def __init__(self, message: str, status: int | None = None) -> None:
+    def __init__(
+        self, message: str, status: int | None = None, unsupported: str | None = None
+    ) -> None:
         super().__init__(message)
         self.status = status
+        self.unsupported = unsupported
 
 
 def binary() -> Path:
@@ -127,8 +132,8 @@ class LoopbackNode:
             str(nodes),
             "--exit-with-parent",
         ]
-        if password is not None:
-            command += ["--user", user, "--password", password]
+        # Other users can read the node's arguments, but not its environment.
+        accounts = json.dumps({} if password is None else {user: password})
         for option, file in (("--tls-cert", tls_cert), ("--tls-key", tls_key)):
             if file is not None:
                 command += [option, os.fspath(file)]
@@ -148,6 +153,7 @@ class LoopbackNode:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
+                env=os.environ | {"NERVIX_LOOPBACK_ACCOUNTS": accounts},
                 **OWN_PROCESS_GROUP,
             )
             self._finish = weakref.finalize(self, _stop, process, os.getpid())
@@ -196,16 +202,20 @@ class LoopbackNode:
                 scope = {} if domain is None else {"domain": domain}
                 self.control("execute", statement=statement.text, **scope)
         except (LoopbackError, Error) as error:
-            unsupported = (
-                isinstance(error, LoopbackError) and error.status == HTTPStatus.NOT_IMPLEMENTED
-            )
-            if unsupported and head.verb == "create" and head.kind in ("ingestor", "emitter"):
-                graph.omit(head, "uses a clause or function that the loopback node lacks")
-                return
             if head.verb in ("alter", "drop") and graph.is_omitted(head):
                 return
-            if unsupported and head.verb == "alter" and head.kind in ("ingestor", "emitter"):
-                graph.omit_change(head, "the loopback node keeps the original definition")
+            feature = error.unsupported if isinstance(error, LoopbackError) else None
+            lacks = f"the loopback node lacks {feature}"
+            # Every valid CREATE of another kind is either supported or already left out.
+            if feature and head.verb == "create" and head.kind in ("ingestor", "emitter"):
+                graph.omit(head, lacks)
+                return
+            if feature and head.verb == "alter" and head.kind:
+                graph.omit_change(head, f"{lacks}, and keeps the original definition")
+                return
+            if feature and head.verb == "start":
+                graph.omit_change(head, f"{lacks}, and starts now at the normal rate")
+                self._load(graph, replace(statement, text="START;"), domain)
                 return
             location = f"{graph.file or 'load'}:{statement.line}"
             reason = redact(str(error), statement.text)
@@ -254,6 +264,11 @@ class LoopbackNode:
         """The domain that the graph selects last, or else the node's only domain."""
         domains = [self._domain] if self._domain else self._request("GET", "health")["domains"]
         return str(domains[0]) if len(domains) == 1 else None
+
+    @property
+    def environ(self) -> dict[str, str]:
+        """The environment variables that point ``nervix_ffi.connect()`` at this node."""
+        return environ_for(self.uri, domain=self.domain, **self._credentials)
 
     def connect(self, **options: Any) -> Session:
         """Open a blocking session to the first node, with its credentials and ``domain``.
@@ -310,7 +325,7 @@ class LoopbackNode:
         Most faults also accept the filters ``session``, ``node``, ``kind``, ``nth`` and ``count``.
 
         Args:
-            action: An action from ``core/node/README.md``, which lists them all.
+            action: An action from the guide "The loopback node".
             **body: The action's parameters.
 
         Raises:
@@ -325,7 +340,7 @@ class LoopbackNode:
             references: Report only these commands and the open sessions, for a shorter reply.
 
         Returns:
-            A dict with these keys, which ``core/node/README.md`` describes in full.
+            A dict with these keys, which the contributor page "Fault injection" describes.
 
             * ``connections``: ``opened``, ``open`` and ``refused``.
             * ``sessions``: ``opened``, ``open``, ``ended`` by cause, and a ``list`` of sessions.
@@ -406,6 +421,7 @@ class LoopbackNode:
             raise LoopbackError(
                 f"the node refused {action.partition('?')[0]}: {reply.get('error', reply)}",
                 status,
+                reply.get("unsupported"),
             )
         return reply
 

@@ -8,9 +8,11 @@ from typing import Any
 
 from nervix_ffi._native.log import logger
 from nervix_ffi._plexus.statements import naming_file, split
+from nervix_ffi._runtime.settings import read_settings
 from nervix_ffi._sync.script import run_statements
 from nervix_ffi._sync.session import Session, connect
-from nervix_ffi.errors import Error
+from nervix_ffi.errors import CommandFailed, Error
+from nervix_ffi.testing._environ import environ_for
 from nervix_ffi.testing._graph import IsolatedGraph
 
 
@@ -69,6 +71,20 @@ class ScratchDomain:
     def __repr__(self) -> str:
         return f"<ScratchDomain {self.domain}>"
 
+    @property
+    def environ(self) -> dict[str, str]:
+        """The environment variables that point ``nervix_ffi.connect()`` at ``domain``."""
+        settings = read_settings(
+            self._server, domain=self.domain, username=None, password=None, ca_file=None
+        )
+        return environ_for(
+            ",".join(settings.servers),
+            domain=settings.domain,
+            username=settings.username,
+            password=settings.password,
+            ca_file=settings.ca_file,
+        )
+
     def connect(self, **options: Any) -> Session:
         """Open a session in ``domain``. ``options`` are passed to ``nervix_ffi.connect``."""
         return connect(self._server, **{"domain": self.domain, **options})
@@ -78,11 +94,18 @@ class ScratchDomain:
         while self._domains:
             name = self._domains.pop()
             try:
-                # STOP waits for emitters that have no consumer, so it needs a timeout. It is
-                # refused if the test has already stopped the domain.
                 with self.connect(domain=name, timeout=self._timeout) as session:
+                    # STOP is refused if the test has already stopped the domain.
                     domains = session.domains(timeout=self._timeout)
                     if any(each.name == name and each.status != "stopped" for each in domains):
-                        session.execute("STOP;", timeout=self._timeout)
+                        _force_stop(session, self._timeout)
             except Error as error:
                 logger.warning("the test domain %s may still be running: %s", name, error)
+
+
+def _force_stop(session: Session, timeout: float) -> None:
+    """Stop the session's domain without waiting for emitters that have no consumer."""
+    try:
+        session.execute("STOP ENFORCE AFTER 0s;", timeout=timeout)
+    except CommandFailed:
+        session.execute("STOP;", timeout=timeout)  # Older servers lack the clause, and never wait.

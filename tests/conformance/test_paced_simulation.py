@@ -24,6 +24,7 @@ from nervix_ffi.paced_simulation.__main__ import GRAPH, build_parser, choose_fil
 from nervix_ffi.paced_simulation._records import SetupError
 from nervix_ffi.paced_simulation._report import INGESTOR_KEYS, format_description
 from nervix_ffi.testing import LoopbackNode
+from tests.support.endpoints import override_reply
 
 DOMAIN = "paced_simulation"
 
@@ -630,10 +631,9 @@ def test_runs_on_new_nodes_share_no_files(tmp_path: Path) -> None:
 
 
 def test_ack_timeout_cause(tmp_path: Path) -> None:
-    with LoopbackNode(
-        load=graph().replace("MAX 8 ACK TIMEOUT 30s", "MAX 8 ACK TIMEOUT 50ms")
-    ) as node:
-        driver = Driver(tmp_path, "--ticks", "1", "--consumer-delay", "1h", node=node)
+    with LoopbackNode(load=graph()) as node:
+        override_reply(node, "SubmitBatchRequest", "AckTimedOut")
+        driver = Driver(tmp_path, "--ticks", "1", node=node)
         assert driver.finish() == (3, "")
     assert driver.starting("OUTCOME")[0].endswith(" processing_failed ack_timeout")
     assert records(tmp_path, "ledger")[-1]["cause"] == "ack_timeout"

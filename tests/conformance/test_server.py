@@ -1,6 +1,6 @@
 """A quick check of the package that uses only the session protocol.
 
-Run it on a disposable server with ``pytest tests/conformance/test_server.py --nervix-server=URL``.
+Run it on a disposable server with ``pytest tests/conformance -m real_server --nervix-server=URL``.
 """
 
 from __future__ import annotations
@@ -128,11 +128,12 @@ def test_backup_can_be_restored(session: Session, tmp_path: Path) -> None:
     assert outcome.restore is not None
 
 
-def test_asyncio_producer(loopback_node: LoopbackNode, pytestconfig: pytest.Config) -> None:
+@pytest.mark.usefixtures("loopback_node")
+def test_asyncio_producer() -> None:
     async def send() -> bool:
-        server = pytestconfig.getoption("--nervix-server") or loopback_node.uri
+        # The fixture's environment has the server, its credentials and the domain.
         async with (
-            aio.connect(server, domain=loopback_node.domain) as session,
+            aio.connect() as session,
             session.open_producer("till") as till,
         ):
             return (await till.send(ROWS, timeout=TIMEOUT_SECONDS)).completed

@@ -372,8 +372,11 @@ class ConsumerMachine(Machine):
         self.batches: dict[int, BatchModel] = {}
         #: No read has reported the detachment yet. ``undetected``: the client is unaware too.
         self.interrupted = self.undetected = False
-        #: An abandoned read is parked on the node. ``aged``: its attempt may have expired.
-        self.parked = self.aged = False
+        #: An abandoned read is parked on the node.
+        self.parked = False
+        #: Attempts that expired unread may precede the live ones.
+        self.aged = False
+        self.retried: list[nervix_ffi.Delivery] = []
         #: A read was parked at an undetected detachment, so its delivery may still be returned.
         self.kept = False
         self.stale: list[nervix_ffi.Delivery] = []
@@ -395,15 +398,13 @@ class ConsumerMachine(Machine):
         """Model a detachment: unsettled batches will be redelivered."""
         self.interrupted = True
         self.kept = self.undetected and self.parked
-        self.parked = self.aged = False
+        self.parked = False
         self.revoked += self.stale
         self.stale.clear()
         for entry in self.unsettled():
             assert entry.attempt is not None
             self.revoked.append(entry.attempt)
             entry.attempt = None
-        for entry in self.batches.values():
-            entry.in_backoff = False
 
     @rule(count=st.integers(1, 3))
     def feed_some(self, count: int) -> None:
@@ -442,7 +443,7 @@ class ConsumerMachine(Machine):
             assert not possible
             self.parked = True
             return None
-        aged, self.parked, self.aged = self.aged, False, False
+        self.parked = False
         assert len(self.unsettled()) < CREDIT, "more is unsettled than was granted"
         (number,) = ids(delivery)
         entry = self.batches[number]
@@ -463,9 +464,15 @@ class ConsumerMachine(Machine):
             False,
         )
         entry.references.add(delivery.reference)
-        if aged:
-            # The parked read's attempt may or may not have expired. Expire it to be sure.
-            self.let_attempts_time_out()
+        if self.aged:
+            # Only settling tells an expired attempt from a live one.
+            settlement = delivery.retry(timeout=TIMEOUT_S, check=False)
+            self.aged = settlement is not Settlement.CONFIRMED
+            entry.attempt = None
+            self.stale.append(delivery)
+            if not self.aged:
+                entry.in_backoff = True
+                self.retried.append(delivery)
         return delivery
 
     @rule(delivery=deliveries, how=st.sampled_from(["ack", "ack", "retry", "reject"]))
@@ -488,13 +495,16 @@ class ConsumerMachine(Machine):
             entry.attempt = None
             entry.settled, entry.in_backoff = how != "retry", how == "retry"
             self.stale.append(delivery)
+            if how == "retry":
+                self.retried.append(delivery)
         elif delivery in self.revoked:
             assert self.undetected
             assert settlement is Settlement.CONSUMER_ENDED
         else:
             # Repeating what was confirmed may be confirmed; nothing else is.
             assert settlement in (Settlement.STALE_REFERENCE, Settlement.CONFIRMED)
-            assert settlement is Settlement.STALE_REFERENCE or entry.settled
+            repeated = delivery in self.retried if how == "retry" else entry.settled
+            assert settlement is Settlement.STALE_REFERENCE or repeated
 
     @rule(delivery=deliveries, when=st.sampled_from(["before", "after"]))
     def settle_and_lose_the_answer(self, delivery: nervix_ffi.Delivery | None, when: str) -> None:
@@ -539,7 +549,7 @@ class ConsumerMachine(Machine):
     @rule()
     def let_attempts_time_out(self) -> None:
         self.node.control("clock", advance="21s")
-        self.aged = self.parked
+        self.aged = True
         for entry in self.batches.values():
             entry.in_backoff = False
             if entry.attempt is not None:
@@ -578,14 +588,15 @@ class ConsumerMachine(Machine):
         """Check that every unsettled batch is redelivered with the same identity."""
         try:
             self.node.control("clear")
+            self.let_attempts_time_out()
             while not all(entry.settled for entry in self.batches.values()):
-                for _ in range(CREDIT):
-                    delivery = self.read_one()
-                    if delivery is not None and delivery not in self.stale:
-                        assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
-                        entry = self.batches[ids(delivery)[0]]
-                        entry.attempt, entry.settled = None, True
-                self.let_attempts_time_out()
+                delivery = self.read_one()
+                if delivery is not None and delivery not in self.stale:
+                    assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
+                    entry = self.batches[ids(delivery)[0]]
+                    entry.attempt = None
+                    entry.settled = True
+                self.let_backoffs_pass()
             assert self.read_one() is None
             assert describe(self.node, "EMITTER out")["retained batches"] == "0"
             self.consumer.close(timeout=TIMEOUT_S)

@@ -439,14 +439,14 @@ def test_close_releases_unsettled_deliveries(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     feed: nervix_ffi.Producer,
-    receiver: nervix_ffi.Consumer,
 ) -> None:
+    receiver = consumer(session, credit_batches=2)
     submissions = [feed.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
     unsettled = [next_delivery(receiver), next_delivery(receiver)]
     over = nervix_ffi.CancelToken()
     over.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
-        consumer(session, "out").next(cancel=over)
+        receiver.next(cancel=over)
     receiver.close(timeout=TIMEOUT_S)
     assert receiver.state is EndpointState.CLOSED
     with pytest.raises(nervix_ffi.ClosedError):
@@ -455,7 +455,7 @@ def test_close_releases_unsettled_deliveries(
     with pytest.raises(nervix_ffi.RejectedError):
         unsettled[0].ack(timeout=TIMEOUT_S)
     assert settlements(node) == 0
-    other = consumer(session)
+    other = consumer(session, credit_batches=3)
     received = [next_delivery(other) for _ in range(3)]
     assert {item.identity for item in unsettled} <= {item.identity for item in received}
     assert sorted(number for item in received for number in ids(item)) == [0, 1, 2]

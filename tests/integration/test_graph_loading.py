@@ -98,11 +98,57 @@ def test_server_keeps_processors_but_nothing_external() -> None:
         ("NOW TO", "NOW TOO"),
         ("USING Json", "USING yaml"),
         ("COMMIT;", ""),
+        ("CREATE RELAY", "CREAT RELAY"),
+        ("CREATE RELAY", "CREATE RELYA"),
+        ("CREATE JUNCTION", "CREATE JUNCTON"),
+        ("TOPIC INGESTOR inbox", "TOPIC INGESTR inbox"),
+        ("'f') UNBRANCHED", "'f') UNBRANCHD"),
+        ("DOMAIN Mail;", "DOMAIN Mail PLACMENT NEUTRAL;"),
+        ("USE Mail;", "USE Mail; STRAT;"),
     ],
 )
 def test_mistakes_are_errors_not_omissions(right: str, wrong: str) -> None:
     with pytest.raises(LoopbackError):
         LoopbackNode(load=GRAPH.replace(right, wrong), protocol="nxel")
+
+
+@pytest.mark.parametrize("keyword", ["CLIENT", "PRODUCER", "INGESTOR", "CONSUMER", "EMITTER"])
+def test_misspelt_client_endpoint_is_an_error(keyword: str) -> None:
+    with pytest.raises(LoopbackError):
+        LoopbackNode(load=SHOP_GRAPH.read_text().replace(keyword, keyword[:-1]), protocol="nxel")
+
+
+def test_what_the_node_lacks_is_named() -> None:
+    graph = f"""
+        CREATE PACED DOMAIN placement WITH PERIOD 1s SKEW 1s PLACEMENT PREFER COLOCATION;
+        CREATE SCHEMA crate (kg I64 OPTIONAL);
+        CREATE SCHEMA dock_key (dock STRING);
+        CREATE PARAMETRIZER by_dock SCHEMA dock_key TTL 10m;
+        ALTER PARAMETRIZER by_dock SET TTL 5m;
+        CREATE RELAY crates SCHEMA crate UNBRANCHED;
+        CREATE CLIENT PRODUCER INGESTOR gate FROM SCHEMA crate
+          MODE ACK SEQUENTIAL ACK TIMEOUT 1s RETRY POLICY BACKOFF 1s MAX 1s ON QUIESCE SUSPEND
+          TIMESTAMP NOW TO crates INHERIT ALL
+          {TAIL.replace("LOG ON", "SEND TO crates SET kg = partial_output.kg ON")};
+        START AT NOW TIME RATE 1e3;
+    """
+    with pytest.warns(PartialGraphWarning) as caught:
+        node = LoopbackNode(load=graph, protocol="nxel")
+    with node, node.connect() as session:
+        assert [domain.status for domain in session.domains()] == ["running"]
+    (warning,) = caught
+    for feature in ("PLACEMENT", "ALTER PARAMETRIZER", "partial_output", "exponent"):
+        assert feature in str(warning.message)
+
+
+@pytest.mark.parametrize("protocol", ["nxsm", "nxel"])
+def test_scratch_domain_stops_with_unread_rows(protocol: str) -> None:
+    graph = SHOP_GRAPH.read_text()
+    with LoopbackNode(protocol=protocol) as node, node.connect() as session:
+        with ScratchDomain(node.uri, load=graph if protocol == "nxel" else None) as scratch:
+            if protocol == "nxel":
+                node.publish("sales", [{"item": "lamp", "cents": 1}], domain=scratch.domain)
+        assert {domain.status for domain in session.domains()} == {"stopped"}
 
 
 def test_file_without_a_domain_loads_with_its_upload(tmp_path: Path) -> None:

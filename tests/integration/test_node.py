@@ -474,3 +474,10 @@ def test_process_exit_never_half_closes(node: LoopbackNode, end: str) -> None:
 def test_fork_closes_inherited_handles(node: LoopbackNode) -> None:
     result = run_python(program("integration/fork_session"), SERVER=node.uri)
     assert (result.returncode, result.stderr) == (0, "")
+
+
+def test_password_is_not_in_the_arguments() -> None:
+    with LoopbackNode(password="hunter2") as node:
+        assert "hunter2" not in repr(node._process.args)
+        with pytest.raises(nervix_ffi.ConnectError):
+            node.connect(password="wrong")

@@ -182,3 +182,9 @@ def test_apply_refuses_a_plan_that_became_stale(node: LoopbackNode, session: Ses
         node.control("execute", domain=session.domain, statement="CREATE SCHEMA other (id U32);")
         with pytest.raises(nervix_ffi.TransactionError):
             plan.apply()
+
+
+def test_oversized_plan_suggests_a_fix(session: nervix_ffi.Session) -> None:
+    script = "".join(f"CREATE SCHEMA s{number} (n I64);" for number in range(257))
+    with pytest.raises(nervix_ffi.CommandFailed, match=r"several BEGIN .* run_script"):
+        session.plan(script, domain=DOMAIN)

@@ -13,9 +13,10 @@ def test_fixtures(tmp_path: Path, root: Path) -> None:
     test = tmp_path / "test_it.py"
     shutil.copy(root / "tests" / "integration" / "programs" / "plugin_user.py", test)
     options = ["-q", "-p", "pytest_nervix", "-p", "no:cacheprovider"]
-    result = run_python("-m", "pytest", *options, test, cwd=tmp_path)
+    production = {"NERVIX_SERVER": "127.0.0.1:1", "NERVIX_DOMAIN": "production"}
+    result = run_python("-m", "pytest", *options, test, cwd=tmp_path, **production)
     assert result.returncode == 0, result.stdout + result.stderr
-    assert "3 passed" in result.stdout
+    assert "4 passed" in result.stdout
 
 
 def test_server_subset_runs_on_a_separate_node(root: Path) -> None:

@@ -26,3 +26,9 @@ class TestShop:
 
     def test_graph(self, loopback_session):
         assert loopback_session.domain == "shop"
+
+    def test_program_reaches_the_fixture(self, loopback_node):
+        import nervix_ffi
+
+        with nervix_ffi.connect() as session:
+            assert (session.server, session.domain) == (loopback_node.uri, "shop")

@@ -1,4 +1,4 @@
-//! The control endpoint: JSON over HTTP, with one path per action. See the crate's README.
+//! The control endpoint: JSON over HTTP, with one path per action. See `docs/contributing/faults.md`.
 //!
 //! Each action parses its whole body before it acts, so an invalid request has no effect.
 
@@ -242,8 +242,8 @@ mod tests {
     }
 
     #[test]
-    fn readme_lists_every_defect() {
-        let documentation = include_str!("../../README.md");
+    fn every_defect_is_documented() {
+        let documentation = include_str!("../../../../docs/contributing/faults.md");
         let corruptions = Corruption::ALL.iter().map(|(name, _)| *name);
         let parts = BadParts::ALL.iter().map(|(name, _)| *name);
         let limits_defects = LimitsDefect::ALL.iter().map(|(name, _)| *name);
