@@ -13,16 +13,15 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.call import Call
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import (
-    ffi,
     official,
 )
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check, read_error
-from nervix_ffi._native.owner import Owner, adopt
-from nervix_ffi._native.waker import Waker
+from nervix_ffi._native.owner import Owner, address_of, adopt
+from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi._platform import register_at_fork
 from nervix_ffi.enums import ErrorKind
 from nervix_ffi.errors import (
@@ -39,42 +38,64 @@ MAX_DEADLINE_S = 86_400
 #: A read that fails with CONNECT sooner than this was refused, rather than out of retries.
 MIN_OUTAGE_S = 1.0
 
-
-def address_of(pointer: CData) -> int:
-    """Return a dictionary key that does not keep the native object alive."""
-    return int(ffi.cast("uintptr_t", pointer))
+#: The time for the library to send a close whose token has already ended.
+START_CLOSING_MS = 50
 
 
-@dataclass
+@dataclass(eq=False)
 class _Token:
     """The state of a cancel token, which the C interface does not expose."""
 
-    expires_at: float
+    deadline: Deadline
     triggered: bool = False
+    #: Set while its call sleeps in this package rather than in the library.
+    waker: Waker | None = None
 
 
 _tokens: dict[int, _Token] = {}
 
 
-def check_token(token: CData) -> float:
-    """Raise if the call must end. Otherwise return the seconds until the next check."""
+def check_token(token: CData) -> None:
+    """Raise if the call must end."""
     state = _tokens[address_of(token)]
     if state.triggered:
         raise CancelledError("the call was cancelled")
-    remaining = state.expires_at - time.monotonic()
-    if remaining <= 0:
+    if state.deadline.remaining() == 0:
         raise DeadlineError("the call timed out")
-    return min(remaining, POLL_INTERVAL_S)
+
+
+class Sleeper:
+    """Lets a replacement sleep. No wake-up of ``waiters`` is lost inside its ``with`` block."""
+
+    def __init__(self, token: CData, waiters: Waiters) -> None:
+        self._token = token
+        self._state = _tokens[address_of(token)]
+        self._waiters = waiters
+        self._waker = Waker()
+
+    def __enter__(self) -> Sleeper:
+        self._state.waker = self._waker
+        self._waiters.add(self._waker)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._waiters.discard(self._waker)
+
+    def sleep(self, seconds: float = math.inf) -> None:
+        """Raise if the call must end. Otherwise wait for a wake-up, for at most ``seconds``."""
+        check_token(self._token)
+        self._waker.sleep(min(seconds, self._state.deadline.remaining()))
 
 
 def new_token(deadline: Deadline) -> CData:
-    """Create the token for one call. ``run`` enforces a deadline that the library refuses."""
-    out, seconds = Owner("nx_cancel", _free_token), deadline.remaining()
+    """Create the token for one call. The caller enforces a deadline that the library refuses."""
+    out = Owner("nx_cancel", _free_token)
+    seconds = deadline.remaining()
     if seconds > MAX_DEADLINE_S:
         out.address[0] = official.nx_cancel_new()
     else:
         check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
-    _tokens[address_of(out.pointer)] = _Token(deadline.expires_at)
+    _tokens[address_of(out.pointer)] = _Token(deadline)
     return out.pointer
 
 
@@ -85,7 +106,10 @@ def _free_token(token: CData) -> None:
 
 @replacement
 def nx_cancel_trigger(token: CData) -> None:
-    _tokens[address_of(token)].triggered = True
+    state = _tokens[address_of(token)]
+    state.triggered = True
+    if state.waker is not None:
+        state.waker.wake()
     official.nx_cancel_trigger(token)
 
 
@@ -224,7 +248,7 @@ def _close(close: Callable[..., CData], endpoint: CData, token: CData) -> CData:
     ended_by_token = (ErrorKind.CANCELLED, ErrorKind.DEADLINE)
     if error != NULL and official.nx_error_kind_of(error) in ended_by_token:
         fresh = Owner("nx_cancel", official.nx_cancel_free)
-        check(official.nx_cancel_with_deadline(round(POLL_INTERVAL_S * 1000), fresh.address))
+        check(official.nx_cancel_with_deadline(START_CLOSING_MS, fresh.address))
         official.nx_error_free(close(endpoint, fresh.pointer))
     return error
 

@@ -1,64 +1,66 @@
-"""A session's single stream of clock events, sorted by domain."""
+"""A session's single stream of clock events, which its one Clock and its sleeps share."""
 
 from __future__ import annotations
 
+import math
 import threading
-from dataclasses import dataclass, field
-from functools import partial
+from collections import Counter
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from nervix_ffi._adapter.calls import (
-    check_token,
-    read_through_outages,
-)
-from nervix_ffi._native.library import (
-    official,
-)
+from nervix_ffi._adapter.calls import Sleeper, check_token, read_through_outages
+from nervix_ffi._native.library import official
 from nervix_ffi._native.marshal import call_with_outputs, check
 from nervix_ffi._native.owner import Owner, adopt
+from nervix_ffi._native.waker import Waiters
 from nervix_ffi.enums import ClockEventKind
-from nervix_ffi.errors import (
-    Error,
-)
+from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
+#: How often to check whether an interrupted DETACH has taken effect, which no event reports.
+DETACH_POLL_S = 0.05
+
 
 @dataclass(eq=False)
-class Attachment:
-    """A domain's clock, from ATTACH until it is detached or ends."""
+class Reader:
+    """A Clock object."""
 
     domain: bytes
+    #: Whether its domain's clock was detached, or ended by the server.
     ended: bool = False
-    #: Whether a DETACH has no outcome yet. No event reports that it took effect.
-    detaching: bool = False
-    interrupted: bool = False
-    interruptions: int = 0
-    #: The keys of its Clock objects. Without any, its events go to ``next_clock_event``.
-    readers: set[int] = field(default_factory=set)
+    #: The event that ended it, until it is read.
+    last_event: CData | None = None
+    released: bool = False
 
 
 class ClockEvents:
-    """The unread clock events of a session, and what they imply for each attachment.
+    """The unread clock events of a session, and what they imply.
 
-    One thread at a time reads the library's stream and stores each event for its recipient. That
-    is a caller of ``next_clock_event`` until a Clock or a sleep starts a background thread. Polling
-    would not do, because the official library only reconnects while a call waits.
+    One thread at a time reads the library's stream. That is a caller of ``next_clock_event``, until
+    a Clock or a sleep starts a background thread. Polling would not do, because the official
+    library only reconnects while a call waits.
     """
 
     def __init__(self, session: CData) -> None:
         self._session = session
-        self._attachments: dict[bytes, Attachment] = {}
-        #: The newest unread event of each kind, in order of arrival.
-        self._events: dict[tuple[Attachment, int], CData] = {}
+        #: The newest unread event of each domain and kind, in order of arrival.
+        self._events: dict[tuple[bytes, int], CData] = {}
+        #: The domains that have had an event since they were last detached.
+        self._seen: set[bytes] = set()
         self._error: Error | None = None
-        #: Whether a thread is reading the library's stream.
-        self._reading = False
+        self._is_reading = False
         #: The token of the background thread, once it has started.
         self._token: CData | None = None
-        #: Guards this object and its attachments, and is notified when they change.
-        self.changed = threading.Condition()
+        #: The open Clock. The events of other domains go to ``next_clock_event``.
+        self.reader: Reader | None = None
+        #: The domains whose DETACH has no outcome yet.
+        self.detaching: set[bytes] = set()
+        self.interrupted: set[bytes] = set()
+        self.interruptions: Counter[bytes] = Counter()
+        self.lock = threading.RLock()
+        self.waiters = Waiters()
 
     def read(self, domain: bytes) -> CData | None:
         """Return a reading of a domain's clock, or None if it is not attached."""
@@ -66,73 +68,82 @@ class ClockEvents:
         check(official.nx_session_domain_clock(self._session, domain, len(domain), out.address))
         return out.pointer if out else None
 
-    def attachment(self, domain: bytes) -> Attachment:
-        """Return a domain's current attachment, creating it if necessary."""
-        return self._attachments.setdefault(domain, Attachment(domain))
-
-    def detach(self, domain: bytes) -> None:
-        """End a domain's attachment, and discard its events."""
-        with self.changed:
-            attachment = self._attachments.pop(domain, Attachment(domain))
-            attachment.ended = True
-            for kind in ClockEventKind:
-                self._events.pop((attachment, kind), None)
-            self.changed.notify_all()
-
     def finish_detaching(self) -> None:
-        """End the attachments whose interrupted DETACH has taken effect."""
-        with self.changed:
-            for domain, attachment in list(self._attachments.items()):
-                if attachment.detaching and self.read(domain) is None:
-                    self.detach(domain)
+        """Forget the clocks whose DETACH has taken effect."""
+        with self.lock:
+            for domain in list(self.detaching):
+                if self.read(domain) is None:
+                    self.detaching.discard(domain)
+                    self._forget(domain)
 
     def start(self) -> None:
-        """Start the background thread, unless the stream has a reader."""
-        with self.changed:
-            if not self._reading:
+        """Make sure that the stream has a reader. Raises the error that ended the last one."""
+        with self.lock:
+            error = self._error
+            self._error = None
+            if error is not None:
+                raise error
+            if not self._is_reading:
                 self._token = adopt(official.nx_cancel_new(), official.nx_cancel_free)
-                follow = partial(self._follow, self._token)
-                threading.Thread(target=follow, name="nervix-clocks", daemon=True).start()
-                self._reading = True
+                threading.Thread(
+                    target=self._follow, args=[self._token], name="nervix-clocks", daemon=True
+                ).start()
+                self._is_reading = True
 
     def stop(self) -> None:
         """End the background thread."""
         if self._token is not None:
             official.nx_cancel_trigger(self._token)
 
-    def wait(self, seconds: float) -> None:
-        """Wait for an event. The caller holds ``changed``."""
-        error, self._error = self._error, None
-        if error is not None:
-            raise error
-        self.start()
-        self.changed.wait(seconds)
-
-    def next(self, wanted: Attachment | None, token: CData) -> CData | None:
-        """Take the next event of one attachment, or of any that has no Clock object.
-
-        Returns None once ``wanted`` has ended.
-        """
-        while True:
-            with self.changed:
-                seconds = check_token(token)
-                self.finish_detaching()
-                if (event := self._take(wanted)) is not None or (wanted and wanted.ended):
-                    return event
-                if wanted or self._reading:
-                    self.wait(seconds)
+    def next(self, reader: Reader | None, token: CData) -> CData | None:
+        """Take the next event of a Clock, or else of any other domain. None ends a Clock."""
+        with Sleeper(token, self.waiters) as sleeper:
+            while True:
+                check_token(token)
+                with self.lock:
+                    self.finish_detaching()
+                    if (event := self._take(reader)) is not None or (reader and reader.ended):
+                        return event
+                    reads_itself = not (reader or self._is_reading or self._error)
+                    if reads_itself:
+                        self._is_reading = True
+                    else:
+                        self.start()
+                if not reads_itself:
+                    self.sleep(sleeper)
                     continue
-                self._reading = True
-            try:
-                self._receive(token)
-            finally:
-                self._stop_reading()
+                try:
+                    self._receive(token)
+                finally:
+                    self._stop_reading(None)
 
-    def _take(self, wanted: Attachment | None) -> CData | None:
-        for attachment, kind in self._events:
-            if attachment is wanted or (wanted is None and not attachment.readers):
-                return self._events.pop((attachment, kind))
+    def sleep(self, sleeper: Sleeper, seconds: float = math.inf) -> None:
+        """Wait for an event, or for a DETACH to take effect."""
+        sleeper.sleep(min(seconds, DETACH_POLL_S) if self.detaching else seconds)
+
+    def _take(self, reader: Reader | None) -> CData | None:
+        if reader is not None and reader.ended:
+            event = reader.last_event
+            reader.last_event = None
+            return event
+        for domain, kind in self._events:
+            if self._reader_of(domain) is reader:
+                return self._events.pop((domain, kind))
         return None
+
+    def _reader_of(self, domain: bytes) -> Reader | None:
+        reader = self.reader
+        return reader if reader and reader.domain == domain and not reader.released else None
+
+    def _forget(self, domain: bytes) -> None:
+        for kind in ClockEventKind:
+            self._events.pop((domain, kind), None)
+        self._seen.discard(domain)
+        self.interrupted.discard(domain)
+        if reader := self._reader_of(domain):
+            reader.ended = True
+            self.reader = None
+        self.waiters.wake()
 
     def _follow(self, token: CData) -> None:
         try:
@@ -142,33 +153,35 @@ class ClockEvents:
             # The traceback would keep the session alive.
             self._stop_reading(error.with_traceback(None))
 
-    def _stop_reading(self, error: Error | None = None) -> None:
-        with self.changed:
-            self._reading, self._error = False, error
-            self.changed.notify_all()
+    def _stop_reading(self, error: Error | None) -> None:
+        with self.lock:
+            self._is_reading = False
+            self._error = error
+        self.waiters.wake()
 
     def _receive(self, token: CData) -> None:
         out = Owner("nx_clock_event", official.nx_clock_event_release)
         read = official.nx_session_next_clock_event
         check(read_through_outages(read, self._session, token, out.address))
-        with self.changed:
+        with self.lock:
             self._store(out.pointer)
-            self.changed.notify_all()
+        self.waiters.wake()
 
     def _store(self, event: CData) -> None:
         (domain,) = call_with_outputs(official.nx_clock_event_domain, event, out="bytes")
         kind = official.nx_clock_event_kind_of(event)
-        detached = domain not in self._attachments and self.read(domain) is None
-        if detached and kind == ClockEventKind.TICK:
+        if kind == ClockEventKind.TICK and domain not in self._seen and self.read(domain) is None:
+            return  # It was on its way when the clock was detached.
+        self._seen.add(domain)
+        if kind == ClockEventKind.ENDED and (reader := self._reader_of(domain)):
+            reader.last_event = event
+            self._forget(domain)
             return
-        attachment = self.attachment(domain)
-        if kind == ClockEventKind.ENDED:
-            self._attachments.pop(domain).ended = True
-        elif kind == ClockEventKind.INTERRUPTED:
-            attachment.interrupted = True
-            attachment.interruptions += 1
-        elif kind == ClockEventKind.STATE:
-            attachment.interrupted = False
+        if kind == ClockEventKind.INTERRUPTED:
+            self.interrupted.add(domain)
+            self.interruptions[domain] += 1
+        elif kind in (ClockEventKind.STATE, ClockEventKind.ENDED):
+            self.interrupted.discard(domain)
         for superseded in (kind, ClockEventKind.TICK):
-            self._events.pop((attachment, superseded), None)
-        self._events[attachment, kind] = event
+            self._events.pop((domain, superseded), None)
+        self._events[domain, kind] = event

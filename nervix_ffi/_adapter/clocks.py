@@ -1,17 +1,15 @@
-"""Per-domain clocks and sleeping in domain time, on top of the session's clock events."""
+"""A session's one Clock, and sleeping in domain time, on top of the session's clock events."""
 
 from __future__ import annotations
 
+import math
 import time
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING
 
-from nervix_ffi._adapter.calls import (
-    address_of,
-    check_token,
-)
-from nervix_ffi._adapter.clock_events import Attachment
+from nervix_ffi._adapter.calls import Sleeper, check_token
+from nervix_ffi._adapter.clock_events import Reader
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._adapter.sessions import (
     nx_execution_free,
@@ -23,8 +21,8 @@ from nervix_ffi._native.library import (
     ffi,
     official,
 )
-from nervix_ffi._native.marshal import NULL, call_with_outputs
-from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.marshal import NULL, call_with_outputs, unsupported_error
+from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._results.clock_events import PACING
 from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import (
@@ -34,8 +32,8 @@ from nervix_ffi.errors import (
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: The session (not owned) and the attachment of each nxx_clock, which is only a key here.
-_clock_readers: dict[int, tuple[CData, Attachment]] = {}
+#: The session (not owned) and the state of each nxx_clock, which is only a key here.
+_clock_readers: dict[int, tuple[CData, Reader]] = {}
 _clock_keys = count(1)
 
 
@@ -44,6 +42,8 @@ def nxx_session_clock(
     session: CData, domain: bytes, length: int, token: CData, out: CData
 ) -> CData:
     clocks = session_state(session).clocks
+    clocks.finish_detaching()
+    _check_no_reader(clocks.reader)
     if clocks.read(domain) is None:
         query, attach = b"ATTACH DOMAIN CLOCK;", Owner("nx_execution", nx_execution_free)
         outcome = Owner("nx_outcome", official.nx_outcome_free)
@@ -54,17 +54,23 @@ def nxx_session_clock(
         if clocks.read(domain) is None:  # A refusal as already attached is a success.
             (message,) = call_with_outputs(official.nx_outcome_message, outcome.pointer, out="text")
             raise RejectedError(f"the clock of {domain.decode()} was not attached: {message}")
-    with clocks.changed:
-        key, attachment = next(_clock_keys), clocks.attachment(domain)
-        attachment.readers.add(key)
-        _clock_readers[key] = ffi.cast("nx_session *", address_of(session)), attachment
-        out[0] = ffi.cast("nxx_clock *", key)
+    with clocks.lock:
+        _check_no_reader(clocks.reader)
         clocks.start()
+        key = next(_clock_keys)
+        clocks.reader = Reader(domain)
+        _clock_readers[key] = ffi.cast("nx_session *", address_of(session)), clocks.reader
+        out[0] = ffi.cast("nxx_clock *", key)
     return NULL
 
 
-def _next_event(session: CData, attachment: Attachment | None, token: CData, out: CData) -> CData:
-    event = session_state(session).clocks.next(attachment, token)
+def _check_no_reader(reader: Reader | None) -> None:
+    if reader is not None and not reader.released:
+        raise unsupported_error("a second Clock, before the session's first one is closed,")
+
+
+def _next_event(session: CData, reader: Reader | None, token: CData, out: CData) -> CData:
+    event = session_state(session).clocks.next(reader, token)
     if event is not None:
         out[0] = official.nx_clock_event_retain(event)
     return NULL
@@ -72,14 +78,14 @@ def _next_event(session: CData, attachment: Attachment | None, token: CData, out
 
 @replacement
 def nxx_clock_next(clock: CData, token: CData, out: CData) -> CData:
-    session, attachment = _clock_readers[address_of(clock)]
-    return _next_event(session, attachment, token, out)
+    session, reader = _clock_readers[address_of(clock)]
+    return _next_event(session, reader, token, out)
 
 
 @replacement
 def nxx_clock_free(clock: CData) -> None:
-    _, attachment = _clock_readers.pop(address_of(clock))
-    attachment.readers.discard(address_of(clock))
+    _, reader = _clock_readers.pop(address_of(clock))
+    reader.released = True
 
 
 @replacement
@@ -106,19 +112,20 @@ def nxx_session_sleep_until(
     duration_until = partial(
         call_with_outputs, official.nx_domain_clock_wall_duration_until, planned
     )
-    with clocks.changed:
-        attachment = clocks.attachment(domain)
-        interruptions = attachment.interruptions
+    with Sleeper(token, clocks.waiters) as sleeper:
+        interruptions = clocks.interruptions[domain]
         while (
-            attachment.interruptions == interruptions
+            clocks.interruptions[domain] == interruptions
             and _clock_identity(clocks.read(domain)) == identity
         ):
-            seconds = check_token(token)
-            if not attachment.interrupted:
+            check_token(token)
+            seconds = math.inf
+            if domain not in clocks.interrupted:
                 (remaining_ns,) = duration_until(time.time_ns(), target, out="uint64_t")
                 if remaining_ns == 0:
                     reached[0] = True
                     break
-                seconds = min(seconds, remaining_ns / 1e9)
-            clocks.wait(seconds)
+                seconds = remaining_ns / 1e9
+            clocks.start()
+            clocks.sleep(sleeper, seconds)
     return NULL

@@ -7,9 +7,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._adapter.calls import (
-    address_of,
-)
 from nervix_ffi._adapter.routing import REPLACEMENTS, replacement
 from nervix_ffi._adapter.sessions import (
     adopt_session,
@@ -23,7 +20,7 @@ from nervix_ffi._native.marshal import (
     check,
     unsupported_error,
 )
-from nervix_ffi._native.owner import adopt
+from nervix_ffi._native.owner import address_of, adopt
 from nervix_ffi.errors import (
     InvalidArgumentError,
 )

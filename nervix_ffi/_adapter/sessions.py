@@ -9,20 +9,18 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._adapter.calls import (
-    address_of,
-    check_token,
-    new_token,
-)
+from nervix_ffi._adapter.calls import Sleeper, new_token
 from nervix_ffi._adapter.clock_events import ClockEvents
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.library import (
     ffi,
+    library,
     official,
 )
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
-from nervix_ffi._native.owner import Owner, adopt
+from nervix_ffi._native.owner import Owner, address_of, adopt
+from nervix_ffi._native.waker import Waiters
 from nervix_ffi._plexus.statements import split
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import (
@@ -50,6 +48,7 @@ class SessionState:
     #: Incremented before and after each USE, so it is odd while one runs.
     use_count: int = 0
     use_lock: threading.Lock = field(default_factory=threading.Lock)
+    use_waiters: Waiters = field(default_factory=Waiters)
     may_hold_transaction: bool = False
     #: Whether a failed script could not revert its transaction.
     must_revert: bool = False
@@ -143,7 +142,10 @@ def nxx_session_prepare_in(
         nx_session_prepare(session, *arguments)
         if state.use_count == use_count:
             return NULL
-    raise unsupported_error("a command for a domain that use() has not selected")
+    raise UnsupportedError(
+        f"{library().path} runs commands, attaches clocks and looks up fields only in the selected "
+        "domain; call use() first, or open the producer or consumer with fields="
+    )
 
 
 @replacement
@@ -160,7 +162,7 @@ def nxx_execution_abandon(pointer: CData) -> None:
         return
     if execution.begins_transaction:
         state.must_revert = state.may_hold_transaction
-    elif execution.detaches and len(state.clocks.attachment(execution.detaches).readers) <= 1:
+    elif execution.detaches:
         token = new_token(Deadline(DETACH_TIMEOUT_S, None))
         outcome = Owner("nx_outcome", official.nx_outcome_free)
         with suppress(Error):
@@ -170,8 +172,9 @@ def nxx_execution_abandon(pointer: CData) -> None:
 @contextmanager
 def _selecting(state: SessionState, token: CData) -> Iterator[None]:
     """Serialize USE statements, so that they are recorded in the order that they take effect."""
-    while not state.use_lock.acquire(timeout=check_token(token)):
-        pass
+    with Sleeper(token, state.use_waiters) as sleeper:
+        while not state.use_lock.acquire(blocking=False):
+            sleeper.sleep()
     state.use_count += 1
     try:
         yield
@@ -181,6 +184,7 @@ def _selecting(state: SessionState, token: CData) -> Iterator[None]:
     finally:
         state.use_count += 1
         state.use_lock.release()
+        state.use_waiters.wake()
 
 
 def _check_supported(state: SessionState, execution: _Execution) -> None:
@@ -210,11 +214,11 @@ def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData)
                 state.domain = execution.selects.encode("utf-8")
         return NULL
     if execution.detaches:
-        attachment = state.clocks.attachment(execution.detaches)
-        attachment.detaching = True
-        if execute():
-            state.clocks.detach(execution.detaches)
-        attachment.detaching = False
+        state.clocks.detaching.add(execution.detaches)
+        state.clocks.waiters.wake()
+        execute()
+        state.clocks.finish_detaching()
+        state.clocks.detaching.discard(execution.detaches)
         return NULL
     if execution.begins_transaction:
         state.may_hold_transaction = True

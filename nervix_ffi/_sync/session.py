@@ -18,7 +18,7 @@ from nervix_ffi._data.schema import SchemaLike
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
-from nervix_ffi._native.library import ffi, has_extension, lib, library
+from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
@@ -40,7 +40,7 @@ from nervix_ffi._results.connection import ConnectionState
 from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, SchemaCache, read_event
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress
-from nervix_ffi._results.snapshot import Snapshot, keywords_for, parse_kind
+from nervix_ffi._results.snapshot import Snapshot, parse_kind
 from nervix_ffi._runtime.settings import Settings, read_settings
 from nervix_ffi._runtime.wait import follow_log, pause, wait
 from nervix_ffi._sync.clock import Clock, ClockReading, read_clock
@@ -52,7 +52,7 @@ from nervix_ffi._sync.stream import Source
 from nervix_ffi._sync.subscription import Subscription
 from nervix_ffi._sync.transaction import Transaction
 from nervix_ffi._text import printable_name
-from nervix_ffi.enums import CompletionStatus, OpenRefusal
+from nervix_ffi.enums import OpenRefusal
 from nervix_ffi.errors import (
     ClosedError,
     CommandFailed,
@@ -60,7 +60,6 @@ from nervix_ffi.errors import (
     Error,
     InvalidArgumentError,
     RejectedError,
-    UnsupportedError,
 )
 
 if TYPE_CHECKING:
@@ -175,8 +174,6 @@ class Session(Uncopyable):
         self._settings = settings
         self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
         self._last_status: dict[str, Any] = {"counts": {}}
-        #: The extra sessions that ``_prepare_for_domain`` opened.
-        self._siblings: dict[str, Session] = {}
         self._events = Source[Event]("nx_event", lib.nx_event_release)
         self._clock_events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
 
@@ -213,8 +210,6 @@ class Session(Uncopyable):
         with suppress(Error):  # Unavailable after a fork, and on other libraries.
             self._status()  # Drains the log and keeps the final counters.
         self._handle.close()
-        for sibling in list(self._siblings.values()):
-            sibling.close()
 
     @property
     def domain(self) -> str | None:
@@ -294,24 +289,9 @@ class Session(Uncopyable):
         self._last_status = status
         return status
 
-    def _open_sibling(self, deadline: Deadline, domain: str | None = None) -> Session:
-        """Open another session with the same settings, optionally in another domain."""
-        return _connect(
-            self._settings if domain is None else replace(self._settings, domain=domain), deadline
-        )
-
-    def _prepare_for_domain(
-        self, query: str, domain: str, deadline: Deadline
-    ) -> tuple[Session, Execution]:
-        """Prepare a command on this session, or on a sibling if it cannot address the domain."""
-        with suppress(UnsupportedError):  # Another library only addresses the selected domain.
-            return self, self._prepare(query, domain)
-        if domain not in self._siblings:
-            self._siblings.setdefault(domain, self._open_sibling(deadline, domain))
-        sibling = self._siblings[domain]
-        if self.closed:  # It was closed while the sibling connected.
-            sibling.close()
-        return sibling, sibling._prepare(query, domain)
+    def _open_sibling(self, deadline: Deadline) -> Session:
+        """Open another session with the same settings."""
+        return _connect(self._settings, deadline)
 
     # Commands
 
@@ -577,15 +557,8 @@ class Session(Uncopyable):
             RejectedError: The domain does not exist.
         """
         kind, deadline = parse_kind(kind), Deadline(timeout, cancel)
-        if has_extension("nxx_session_snapshot") or kind == "resource":
-            entities = self._snapshot(domain, deadline).entities
-            return sorted(name for name, entity_kind in entities if entity_kind == kind)
-        # The official library has no snapshots, but it can complete SHOW CREATE.
-        with self._open_sibling(deadline, self._resolve_domain(domain)) as other:
-            for keyword in keywords_for(kind):
-                if names := other._complete_all(f"SHOW CREATE {keyword} ", deadline):
-                    return names
-        return []
+        entities = self._snapshot(domain, deadline).entities
+        return sorted(name for name, entity_kind in entities if entity_kind == kind)
 
     def _snapshot(self, domain: str | None, deadline: Deadline) -> Snapshot:
         """Fetch a snapshot on a separate session, because no request stops further ones."""
@@ -608,22 +581,6 @@ class Session(Uncopyable):
                 out.address,
             )
         return Snapshot.from_json(read_text(out))
-
-    def _complete_all(self, text: str, deadline: Deadline) -> list[str]:
-        """Collect all pages of completions, starting over after a stale page."""
-        names: list[str] = []
-        continuation, restarts = None, 0
-        suggest = partial(self.suggest, text, page_size=100, cancel=deadline.cancel)
-        while True:
-            page = suggest(continuation=continuation, timeout=deadline.remaining())
-            if page.status == CompletionStatus.STALE_CONTEXT and restarts < MAX_RESTARTS:
-                names, continuation, restarts = [], None, restarts + 1
-                continue
-            if page.status != CompletionStatus.READY:
-                raise RejectedError(f"cannot list the names in {self.domain}: {page.status}")
-            names += (item.value for item in page.items)
-            if (continuation := page.continuation) is None:
-                return names
 
     def _resolve_domain(self, domain: str | None) -> str:
         """Return the given domain, or else the selected one."""
@@ -753,18 +710,16 @@ class Session(Uncopyable):
         name, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
         data = encode(name, "the domain")
         # Prepared now, because use() may select another domain before the clock is closed.
-        owner, detach = self._prepare_for_domain("DETACH DOMAIN CLOCK;", name, deadline)
+        detach = self._prepare("DETACH DOMAIN CLOCK;", name)
         out = Owner("nxx_clock", lib.nxx_clock_free)
         try:
-            wait(
-                owner._handle, lib.nxx_session_clock, deadline, data, len(data), TOKEN, out.address
-            )
+            wait(self._handle, lib.nxx_session_clock, deadline, data, len(data), TOKEN, out.address)
         except BaseException:
-            if out and library().bundled:  # It succeeded as it was interrupted.
+            if out:  # It succeeded as it was interrupted.
                 del out
                 lib.nxx_execution_abandon(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
             raise
-        return Clock(owner, name, out.pointer, detach)
+        return Clock(self, name, out.pointer, detach)
 
     def domain_clock(self, domain: str | None = None) -> ClockReading | None:
         """Read a domain's clock without waiting (Client manual, B-11).
@@ -775,11 +730,7 @@ class Session(Uncopyable):
         Returns:
             The latest reading, or None if the clock is not attached.
         """
-        name = self._resolve_domain(domain)
-        reading = read_clock(self._handle, name)
-        if reading is None and name in self._siblings:
-            return self._siblings[name].domain_clock()
-        return reading
+        return read_clock(self._handle, self._resolve_domain(domain))
 
     def next_clock_event(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -921,7 +872,7 @@ class Session(Uncopyable):
 
     def _show(self, target: str, domain: str, deadline: Deadline) -> str:
         """Return the reply to SHOW CREATE."""
-        _, show = self._prepare_for_domain(f"SHOW CREATE {target};", domain, deadline)
+        show = self._prepare(f"SHOW CREATE {target};", domain)
         outcome = show.run(timeout=deadline.remaining(), cancel=deadline.cancel)
         return outcome.message
 

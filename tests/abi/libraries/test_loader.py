@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.programs import run_python
+
 
 def test_missing_file(import_with: Any, tmp_path: Path) -> None:
     with pytest.raises(ImportError) as caught, import_with(tmp_path / "missing.so"):
@@ -33,3 +35,8 @@ def test_missing_function(
     with pytest.raises(ImportError) as caught, import_with(path):
         pass
     assert caught.value.path == str(path)
+
+
+def test_adapter_is_imported_only_for_another_library() -> None:
+    code = "import sys, nervix_ffi.aio; print('nervix_ffi._adapter' in sys.modules)"
+    assert run_python("-c", code, NERVIX_CLIENT_LIBRARY="").stdout == "False\n"

@@ -37,7 +37,7 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
         lambda: nervix.connect(node.uri, keepalive_interval=5),
         lambda: nervix.connect(node.uri, retry_timeout=86_401),
         lambda: closed.server,
-        lambda: session.list_names("resource"),
+        lambda: session.list_names("relay"),
         begin_elsewhere.run,
         event.to_arrow,
         lambda: session.server,
@@ -62,6 +62,24 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
         with pytest.raises(nervix.errors.UnsupportedError):
             call()
     assert "CommandRequest" not in node.counts()["frames"]["in"]
+
+
+def test_session_has_one_connection_and_one_clock(
+    nervix: Any, node: LoopbackNode, session: Any
+) -> None:
+    unsupported = nervix.errors.UnsupportedError
+    with pytest.raises(unsupported, match=r"use\(\)"):
+        session.attach_clock("simulation")
+    with session.attach_clock():
+        session.use("simulation")
+        with pytest.raises(unsupported, match="second Clock"):
+            session.attach_clock()
+        assert session.domain_clock() is None
+    session.attach_clock().close()
+    with pytest.raises(unsupported, match="fields="):
+        session.open_producer("till", domain="shop")
+    session.open_producer("till", "item STRING, cents I64", domain="shop").close()
+    wait(node, sessions={"exactly": 1}, sessions_opened={"exactly": 1})
 
 
 def test_deadline_beyond_the_limit(nervix: Any, session: Any, monkeypatch: Any) -> None:

@@ -19,6 +19,7 @@ from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.support import TIMEOUT_S, BackgroundCall, wait
 
 ROWS = [{"item": "lamp", "cents": 4200}, {"item": "h\u00e9\0", "cents": -(2**63)}]
+FIELDS = "item STRING, cents I64"
 HOUR_NS = 3600 * 10**9
 
 
@@ -30,6 +31,15 @@ def needs_options(nervix: Any) -> Any:
 
 def first(events: Any, kind: type) -> Any:
     return next(event for event in events if isinstance(event, kind))
+
+
+def find_schemas(session: Any, *names: str) -> list[str]:
+    """Return the names that belong to a schema."""
+    return [
+        name
+        for name in names
+        if session.execute(f"SHOW CREATE SCHEMA {name};", check=False).completed
+    ]
 
 
 def test_credentials(nervix: Any) -> None:
@@ -74,7 +84,6 @@ def test_commands(nervix: Any, session: Any) -> None:
         assert "sales" in outcome.message
     assert pickle.loads(pickle.dumps(outcome)) == outcome
     assert all([repr(outcome), outcome._repr_html_(), repr(session)])
-    assert session.list_names("ingestor") == ["till"]
     with pytest.raises(nervix.CommandFailed, match="missing"):
         session.execute("SHOW CREATE RELAY missing;")
     with pytest.raises(nervix.InvalidArgumentError):
@@ -88,7 +97,8 @@ def test_scripts(nervix: Any, session: Any) -> None:
         session.run_script("BEGIN; CREATE SCHEMA reverted (n I64); NONSENSE; COMMIT;")
     with pytest.raises(nervix.CommandFailed):
         session.run_script("CREATE SCHEMA two (n I64); NONSENSE;")
-    assert (session.domain, session.list_names("schema")) == ("simulation", ["one", "two"])
+    assert session.domain == "simulation"
+    assert find_schemas(session, "one", "reverted", "two") == ["one", "two"]
 
 
 def test_script_reverts_only_its_own_transaction(nervix: Any, session: Any) -> None:
@@ -99,20 +109,22 @@ def test_script_reverts_only_its_own_transaction(nervix: Any, session: Any) -> N
     with pytest.raises(nervix.CommandFailed):
         session.run_script("BEGIN; COMMIT;")
     session.execute("COMMIT;")
-    assert session.list_names("schema") == ["kept", "sale"]
+    assert find_schemas(session, "kept", "reverted") == ["kept"]
 
 
-def test_explicit_domain_during_use(session: Any) -> None:
+def test_explicit_domain_during_use(nervix: Any, session: Any) -> None:
     uses = BackgroundCall(lambda: [session.use(name) for name in ["shop", "simulation"] * 30])
+    refusals = () if nervix.library().bundled else (nervix.errors.UnsupportedError,)
     for _ in range(5):
-        session.open_producer("till", domain="shop").close()
+        with suppress(*refusals):  # But it never looks in the wrong domain.
+            session.open_producer("till", domain="shop").close()
     uses.result()
 
 
 def test_rows_follow_use(nervix: Any, node: LoopbackNode) -> None:
     with nervix.connect(node.uri) as session:
         assert session.domain is None
-        with session.open_producer("till", domain="shop") as till:
+        with session.open_producer("till", FIELDS, domain="shop") as till:
             assert (till.domain, session.domain) == ("shop", None)
         session.use("simulation")
         session.execute("// comment\n use SHOP")
@@ -196,7 +208,7 @@ def test_refused_clock_restoration(nervix: Any, node: LoopbackNode, session: Any
         assert (gap.cause, gap.retry_after) == (None, None)
 
 
-def test_clock_events(nervix: Any, session: Any) -> None:
+def test_clock_events(nervix: Any, node: LoopbackNode, session: Any) -> None:
     session.run_script("USE simulation; ATTACH DOMAIN CLOCK;")
     tick = first(iter(session.next_clock_event, None), nervix.ClockTick)
     assert session.domain_clock().tick.id >= tick.id
@@ -208,8 +220,8 @@ def test_clock_events(nervix: Any, session: Any) -> None:
         assert session.next_clock_event().domain == "simulation"
         session.use("simulation")
     assert (list(clock), session.domain_clock("shop")) == ([], None)
-    with pytest.raises(nervix.RejectedError):
-        session.attach_clock("missing")
+    with nervix.connect(node.uri, domain="missing") as lost, pytest.raises(nervix.RejectedError):
+        lost.attach_clock()
 
 
 def test_session_reader_leaves_events_to_clock(nervix: Any, session: Any) -> None:
@@ -256,6 +268,7 @@ def test_sleep_waits_during_outage(nervix: Any, node: LoopbackNode, session: Any
 
 
 def test_sleep_until(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    session.use("simulation")
     with session.attach_clock("simulation") as clock:
         reading = session.domain_clock("simulation")
         target = reading.logical_time_at() + 10**7
@@ -381,8 +394,8 @@ def test_ctrl_c(node: LoopbackNode, session: Any) -> None:
 
 
 def test_close_ends_waits_and_connections(nervix: Any, node: LoopbackNode, session: Any) -> None:
-    clocks = session.attach_clock(), session.attach_clock("simulation")
-    reads = [BackgroundCall(session.next_event), BackgroundCall(clocks[0].next)]
+    clock = session.attach_clock()
+    reads = [BackgroundCall(session.next_event), BackgroundCall(clock.next)]
     session.close()
     for read in reads:
         with pytest.raises(nervix.ClosedError):
