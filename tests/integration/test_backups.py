@@ -1,4 +1,4 @@
-"""BACKUP and RESTORE against a node: A-1 to A-8, RP-1 to RP-5, B-8, B-10."""
+"""BACKUP and RESTORE against a node: A-1 to A-8, W-1 to W-5, B-8, B-10."""
 
 from __future__ import annotations
 
@@ -229,7 +229,7 @@ def test_backup_is_recoverable_after_disk_full(
     assert no_temp_files(target.parent, target)
 
 
-@pytest.mark.rule("U-2", "RP-5")
+@pytest.mark.rule("U-2", "W-5")
 @pytest.mark.blocking_only
 def test_large_archive_survives_cuts_and_leader_change(
     cluster: LoopbackNode, tmp_path: Path
@@ -288,7 +288,7 @@ def test_download_is_recoverable_after_ctrl_c(
 # ---- restores
 
 
-@pytest.mark.rule("RP-1", "RP-2", "RP-4", "B-10")
+@pytest.mark.rule("W-1", "W-2", "W-4", "B-10")
 def test_restore_under_new_name(session: nervix_ffi.Session, archive: Path) -> None:
     seen: list[tuple[int, int]] = []
     report = restore(
@@ -307,7 +307,7 @@ def test_restore_under_new_name(session: nervix_ffi.Session, archive: Path) -> N
     assert "copy: stopped" in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
 
 
-@pytest.mark.rule("RP-4")
+@pytest.mark.rule("W-4")
 def test_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -> None:
     outcome = session.execute(
         f"RESTORE DOMAIN lab AS copy FROM '{archive}' DRY RUN;", timeout=TIMEOUT_S
@@ -318,7 +318,7 @@ def test_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -> 
     assert "copy" not in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
 
 
-@pytest.mark.rule("RP-4", "N-10")
+@pytest.mark.rule("W-4", "N-10")
 def test_failed_step_keeps_earlier_steps(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path
 ) -> None:
@@ -329,7 +329,7 @@ def test_failed_step_keeps_earlier_steps(
     assert [step.outcome for step in outcome.restore.steps][:2] == ["APPLIED", "FAILED"]
 
 
-@pytest.mark.rule("RP-4")
+@pytest.mark.rule("W-4")
 @pytest.mark.parametrize(
     "failure",
     [
@@ -350,7 +350,7 @@ def test_refused_restore_is_not_retried(
     assert calls(node, "RestoreBackup") == 1
 
 
-@pytest.mark.rule("RP-3", "RP-4", "RP-5", "B-10")
+@pytest.mark.rule("W-3", "W-4", "W-5", "B-10")
 @pytest.mark.blocking_only
 def test_restore_retries_until_outcome_is_known(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path
@@ -365,7 +365,7 @@ def test_restore_retries_until_outcome_is_known(
     assert outcome.origin is nervix_ffi.enums.Origin.RECOVERED
 
 
-@pytest.mark.rule("RP-4", "D-1")
+@pytest.mark.rule("W-4", "D-1")
 def test_restore_follows_leader_change(cluster: LoopbackNode, tmp_path: Path) -> None:
     path = tmp_path / "lab.backup"
     with connect(cluster) as session:
@@ -378,7 +378,7 @@ def test_restore_follows_leader_change(cluster: LoopbackNode, tmp_path: Path) ->
         assert call.result().completed
 
 
-@pytest.mark.rule("RP-2")
+@pytest.mark.rule("W-2")
 @pytest.mark.blocking_only
 def test_archive_modified_during_restore(
     node: LoopbackNode, session: nervix_ffi.Session, tmp_path: Path
@@ -400,7 +400,7 @@ def test_archive_modified_during_restore(
     assert "copy" not in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
 
 
-@pytest.mark.rule("RP-1")
+@pytest.mark.rule("W-1")
 def test_invalid_archive_file(session: nervix_ffi.Session, tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
     (tmp_path / "text").write_text("no archive")

@@ -204,7 +204,7 @@ def test_recovery_across_versions(
         assert "later" in session.execute("SHOW CREATE SCHEMA later;", timeout=TIMEOUT_S).message
 
 
-@pytest.mark.rule("F-10", "U-5", "RP-5")
+@pytest.mark.rule("F-10", "U-5", "W-5")
 @pytest.mark.parametrize("forms", [("nxsm", "nxel"), ("nxel", "nxsm")], ids=" to ".join)
 @pytest.mark.parametrize("kind", ["UploadResource", "RestoreBackup"])
 def test_archive_recovery_across_versions(

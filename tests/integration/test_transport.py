@@ -127,7 +127,7 @@ def test_request_timeout_drops_connection(
     assert counts(node)["sessions"]["opened"] == 2
 
 
-@pytest.mark.rule("F-1", "RP-4a")
+@pytest.mark.rule("F-1", "W-4a")
 def test_list_domains(node: LoopbackNode) -> None:
     with connect(node) as session:
         session.execute("CREATE UNPACED DOMAIN another;", timeout=TIMEOUT_S)

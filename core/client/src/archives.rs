@@ -1,4 +1,4 @@
-//! Local files for uploads, backups and restores (U-1, A-3, A-4, RP-2).
+//! Local files for uploads, backups and restores (U-1, A-3, A-4, W-2).
 //!
 //! The engine schedules the steps. Each runs on its own thread, because file I/O blocks.
 
@@ -31,13 +31,15 @@ pub(crate) struct Archives {
     steps: HashMap<ConnId, Arc<AbortSignal>>,
 }
 
-/// Timeouts of an archive transfer.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ArchiveTimeouts {
+/// One step of a transfer, and the settings to run it with.
+pub(crate) struct Job {
+    pub(crate) step: ArchiveStep,
+    pub(crate) dialect: Dialect,
+    pub(crate) config: ConnectConfig,
     /// For sending or receiving one frame.
-    pub(crate) frame: Duration,
+    pub(crate) frame_timeout: Duration,
     /// For the reply, once the archive has been sent.
-    pub(crate) reply: Duration,
+    pub(crate) reply_timeout: Duration,
 }
 
 /// The local file and the progress of one command's transfer.
@@ -91,8 +93,8 @@ impl Archives {
         &mut self,
         conn: ConnId,
         execution: ExecutionId,
-        step: (ArchiveStep, Dialect),
-        (runtime, config, timeouts): (&'static Handle, ConnectConfig, ArchiveTimeouts),
+        job: Job,
+        runtime: &'static Handle,
         on_end: impl Fn(ArchiveEnd) + Clone + Send + 'static,
     ) {
         // An upload that runs again reports its progress from the start.
@@ -104,7 +106,7 @@ impl Archives {
         let started = thread::Builder::new()
             .name("nervix-archive".to_owned())
             .spawn(move || {
-                let end = transfer.run(step, runtime, config, timeouts, &abort);
+                let end = transfer.run(&job, runtime, &abort);
                 drop(transfer);
                 if abort.check().is_ok() {
                     thread_on_end(end);
@@ -172,7 +174,9 @@ impl Transfer {
     fn add_progress(&self, bytes: usize) {
         let step = self.total.load(Ordering::Relaxed) / 1000;
         let before = self.done.fetch_add(bytes as u64, Ordering::Relaxed);
-        if step == 0 || before.checked_div(step) != self.transferred_bytes().checked_div(step) {
+        if step == 0
+            || before.checked_div(step) != self.done.load(Ordering::Relaxed).checked_div(step)
+        {
             self.report_progress();
         }
     }
@@ -183,24 +187,13 @@ impl Transfer {
         }
     }
 
-    fn transferred_bytes(&self) -> u64 {
-        self.done.load(Ordering::Relaxed)
-    }
-
-    fn run(
-        &self,
-        (step, dialect): (ArchiveStep, Dialect),
-        runtime: &Handle,
-        config: ConnectConfig,
-        timeouts: ArchiveTimeouts,
-        abort: &AbortSignal,
-    ) -> ArchiveEnd {
+    fn run(&self, job: &Job, runtime: &Handle, abort: &AbortSignal) -> ArchiveEnd {
         // An aborted step releases this lock within one chunk.
         let mut local_file = self
             .local_file
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let ArchiveStep::Prepare(local) = &step {
+        if let ArchiveStep::Prepare(local) = &job.step {
             return match prepare(local, abort) {
                 Ok(ready) => {
                     *local_file = ready;
@@ -212,7 +205,7 @@ impl Transfer {
         let local_file = &mut *local_file;
         runtime.block_on(async {
             tokio::select! {
-                end = call::run(self, local_file, (&step, dialect), config, timeouts) => end,
+                end = call::run(self, local_file, job) => end,
                 () = abort.notify.notified() => ArchiveEnd::Done,
             }
         })
@@ -318,7 +311,7 @@ fn expand_home(name: &str) -> Result<PathBuf, String> {
 }
 
 impl Source {
-    /// Reads the whole file to compute its size and digest (RP-2).
+    /// Reads the whole file to compute its size and digest (W-2).
     fn from_file(file: &mut File, abort: &AbortSignal) -> Result<Self, String> {
         let read_error = |error: io::Error| format!("the archive cannot be read: {error}");
         file.rewind().map_err(read_error)?;

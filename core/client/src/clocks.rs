@@ -28,7 +28,7 @@ impl Session {
                     domain: Some(domain.to_owned()),
                     ..PrepareOptions::default()
                 };
-                self.prepare_with("ATTACH DOMAIN CLOCK;", options, cancel)?
+                self.prepare("ATTACH DOMAIN CLOCK;", options, cancel)?
             }
         };
         match (self.execute(&attach, cancel), cancel) {
@@ -43,7 +43,7 @@ impl Session {
                 Err(error)
             }
             (Err(error), _) => {
-                attach.abandon();
+                attach.abandon_open();
                 let message = match error.kind {
                     ErrorKind::Deadline => "the call timed out: request the clock again".to_owned(),
                     ErrorKind::Cancelled => {

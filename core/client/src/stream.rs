@@ -40,7 +40,7 @@ const MAX_MESSAGE_CHARS: usize = 1024;
 
 /// An instruction from the engine to an exchange's task.
 #[derive(Debug)]
-pub(crate) enum Command {
+pub(crate) enum StreamCommand {
     Send(Outgoing),
     Reset,
 }
@@ -57,7 +57,7 @@ pub(crate) struct ConnectConfig {
     pub(crate) keepalive: Keepalive,
 }
 
-pub(crate) type Commands = UnboundedReceiver<Command>;
+pub(crate) type Commands = UnboundedReceiver<StreamCommand>;
 
 /// Runs an exchange, passing each received frame to `on_frame`. `end` receives the cause, or `None`
 /// if the engine reset the exchange or dropped its channel.
@@ -74,15 +74,15 @@ pub(crate) async fn run(
         // While connecting, buffer outgoing frames and honour a reset immediately.
         poll_fn(|cx| loop {
             match commands.poll_recv(cx) {
-                Poll::Ready(Some(Command::Send(frame))) => queued.push_back(frame),
-                Poll::Ready(Some(Command::Reset) | None) => return Poll::Ready(None),
+                Poll::Ready(Some(StreamCommand::Send(frame))) => queued.push_back(frame),
+                Poll::Ready(Some(StreamCommand::Reset) | None) => return Poll::Ready(None),
                 Poll::Pending => return opening.as_mut().poll(cx).map(Some),
             }
         })
         .await
     };
     let mut exchange = match opened {
-        Some(Ok(opened)) => Exchange {
+        Some(Ok(opened)) => ExchangeTask {
             connection: opened.connection,
             sending: opened.sending,
             reader: ResponseReader::new(opened.response, None),
@@ -194,7 +194,7 @@ fn request(
     Ok(request)
 }
 
-struct Exchange<F> {
+struct ExchangeTask<F> {
     connection: Connection,
     sending: SendStream<Message>,
     reader: ResponseReader,
@@ -214,12 +214,39 @@ pub(crate) struct ResponseReader {
     dialect: Option<Dialect>,
 }
 
+/// How a call ended.
+#[derive(Debug)]
+pub(crate) enum CallEnd {
+    Closed(Cause),
+    /// The server refused the call without effect, because it offered other limits than these.
+    LimitsChanged(Limits),
+}
+
+impl CallEnd {
+    /// Returns the cause, for a call that offered no limits.
+    pub(crate) fn into_cause(self) -> Cause {
+        match self {
+            Self::Closed(cause) => cause,
+            Self::LimitsChanged(_) => Cause::Status {
+                code: FAILED_PRECONDITION,
+                message: "the server's limits changed".to_owned(),
+            },
+        }
+    }
+}
+
+impl From<Cause> for CallEnd {
+    fn from(cause: Cause) -> Self {
+        Self::Closed(cause)
+    }
+}
+
 enum Receiving {
     Headers(ResponseFuture),
     Messages(RecvStream),
 }
 
-impl<F: FnMut(Frame)> Exchange<F> {
+impl<F: FnMut(Frame)> ExchangeTask<F> {
     fn send(&mut self, frame: Outgoing) {
         if let Some(message) = Message::new(frame) {
             // This fails only on a closed stream, which the read side reports.
@@ -231,8 +258,8 @@ impl<F: FnMut(Frame)> Exchange<F> {
         loop {
             loop {
                 match self.commands.poll_recv(cx) {
-                    Poll::Ready(Some(Command::Send(frame))) => self.send(frame),
-                    Poll::Ready(Some(Command::Reset) | None) => return Poll::Ready(None),
+                    Poll::Ready(Some(StreamCommand::Send(frame))) => self.send(frame),
+                    Poll::Ready(Some(StreamCommand::Reset) | None) => return Poll::Ready(None),
                     Poll::Pending => break,
                 }
             }
@@ -245,7 +272,7 @@ impl<F: FnMut(Frame)> Exchange<F> {
             loop {
                 match self.reader.poll(cx, &mut self.on_frame) {
                     Poll::Ready(Ok(())) => progress = true,
-                    Poll::Ready(Err(cause)) => return Poll::Ready(Some(cause)),
+                    Poll::Ready(Err(end)) => return Poll::Ready(Some(end.into_cause())),
                     Poll::Pending => break,
                 }
             }
@@ -285,27 +312,12 @@ impl ResponseReader {
         }
     }
 
-    /// Returns the new limits if the server refused the call, without effect, for offering old
-    /// ones.
-    pub(crate) fn changed_limits(&self) -> Option<Limits> {
-        self.announced
-            .filter(|_| matches!(self.receiving, Receiving::Headers(_)))
-    }
-
     /// Reads the limits of the response (F-10).
     fn read_limits(&mut self, headers: &HeaderMap) -> Result<(), Cause> {
-        let values = |key: &str| {
-            headers
-                .get_all(key)
-                .iter()
-                .map(HeaderValue::as_bytes)
-                .collect()
-        };
-        let violation = |reason| Cause::Violation(format!("{reason} (F-10)"));
-        self.announced = Limits::announced(values).map_err(violation)?;
+        self.announced = announced_limits(headers)?;
         if self.offered.is_some() && self.announced != self.offered {
-            let reason = "the server did not echo the offered limits".to_owned();
-            return Err(violation(reason));
+            let reason = "the server did not echo the offered limits (F-10)";
+            return Err(Cause::Violation(reason.to_owned()));
         }
         if let Some(limits) = self.announced {
             self.assembler.set_limit(limits.frame);
@@ -319,28 +331,19 @@ impl ResponseReader {
         &mut self,
         cx: &mut Context<'_>,
         mut on_frame: impl FnMut(Frame),
-    ) -> Poll<Result<(), Cause>> {
+    ) -> Poll<Result<(), CallEnd>> {
         match &mut self.receiving {
             Receiving::Headers(response) => {
                 let response = match std::task::ready!(Pin::new(response).poll(cx)) {
                     Ok(response) => response,
-                    Err(error) => return Poll::Ready(Err(Cause::Lost(describe_error(&error)))),
+                    Err(error) => {
+                        return Poll::Ready(Err(Cause::Lost(describe_error(&error)).into()))
+                    }
                 };
                 if let Some(cause) = refusal(&response) {
-                    if response
-                        .headers()
-                        .get_all(LIMITS_CHANGED_HEADER)
-                        .iter()
-                        .eq(["1"])
-                    {
-                        self.offered = None;
-                        let _ = self.read_limits(response.headers());
-                    }
-                    return Poll::Ready(Err(cause));
+                    return Poll::Ready(Err(classify_refusal(cause, response.headers())));
                 }
-                if let Err(violation) = self.read_limits(response.headers()) {
-                    return Poll::Ready(Err(violation));
-                }
+                self.read_limits(response.headers())?;
                 self.receiving = Receiving::Messages(response.into_body());
             }
             Receiving::Messages(stream) => match std::task::ready!(stream.poll_data(cx)) {
@@ -360,10 +363,12 @@ impl ResponseReader {
                         }
                     });
                     if let Err(reason) = unknown.map_or(read, Err) {
-                        return Poll::Ready(Err(Cause::Violation(reason)));
+                        return Poll::Ready(Err(Cause::Violation(reason).into()));
                     }
                 }
-                Some(Err(error)) => return Poll::Ready(Err(Cause::Lost(describe_error(&error)))),
+                Some(Err(error)) => {
+                    return Poll::Ready(Err(Cause::Lost(describe_error(&error)).into()))
+                }
                 None => {
                     let cause = match std::task::ready!(stream.poll_trailers(cx)) {
                         Ok(Some(trailers)) if !self.assembler.is_partial() => {
@@ -377,7 +382,7 @@ impl ResponseReader {
                     };
                     let missing_status =
                         || Cause::Lost("the server ended the stream without a status".to_owned());
-                    return Poll::Ready(Err(cause.unwrap_or_else(missing_status)));
+                    return Poll::Ready(Err(cause.unwrap_or_else(missing_status).into()));
                 }
             },
         }
@@ -387,6 +392,35 @@ impl ResponseReader {
 
 /// Marks a call that was refused only because its limits were outdated.
 const LIMITS_CHANGED_HEADER: &str = "nervix-session-bounds-changed";
+
+const FAILED_PRECONDITION: u32 = 9;
+
+fn announced_limits(headers: &HeaderMap) -> Result<Option<Limits>, Cause> {
+    let values = |key: &str| {
+        headers
+            .get_all(key)
+            .iter()
+            .map(HeaderValue::as_bytes)
+            .collect()
+    };
+    Limits::announced(values).map_err(|reason| Cause::Violation(format!("{reason} (F-10)")))
+}
+
+/// Recognises the refusal of outdated limits. One that is malformed proves nothing (F-10).
+fn classify_refusal(cause: Cause, headers: &HeaderMap) -> CallEnd {
+    let is_precondition = matches!(
+        cause,
+        Cause::Status {
+            code: FAILED_PRECONDITION,
+            ..
+        }
+    );
+    let is_marked = headers.get_all(LIMITS_CHANGED_HEADER).iter().eq(["1"]);
+    match announced_limits(headers) {
+        Ok(Some(limits)) if is_precondition && is_marked => CallEnd::LimitsChanged(limits),
+        _ => CallEnd::Closed(cause),
+    }
+}
 
 /// Detects the protocol version from the first frame and the announced limits.
 fn detect_dialect(first: &Frame, announced: Option<Limits>) -> Result<Dialect, String> {
@@ -426,15 +460,23 @@ fn refusal(response: &Response<RecvStream>) -> Option<Cause> {
             "the server's answer is not gRPC: check that the port is a session port".to_owned(),
         ));
     }
-    let message = format!("the server answered with HTTP status {}", code.as_u16());
-    Some(match code {
-        StatusCode::UNAUTHORIZED => Cause::Status { code: 16, message },
-        StatusCode::FORBIDDEN => Cause::Status { code: 7, message },
-        StatusCode::TOO_MANY_REQUESTS
-        | StatusCode::BAD_GATEWAY
-        | StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::GATEWAY_TIMEOUT => Cause::Status { code: 14, message },
-        _ => Cause::Unreachable(format!("{message}: check that the port is a session port")),
+    // gRPC defines this mapping, for answers from proxies (F-10).
+    let hint = ": check that the port is a session port";
+    let (status, hint) = match code.as_u16() {
+        400 => (13, hint),
+        401 => (16, ""),
+        403 => (7, ""),
+        404 => (12, hint),
+        413 => (2, ": a proxy limits the size of requests"),
+        429 | 502..=504 => (14, ""),
+        _ => (2, hint),
+    };
+    Some(Cause::Status {
+        code: status,
+        message: format!(
+            "the server answered with HTTP status {}{hint}",
+            code.as_u16()
+        ),
     })
 }
 

@@ -89,7 +89,7 @@ fn commands_round_trip() {
     server.opened();
     for size in [1, 10_000, 1_000_000] {
         let query = format!("SHOW {};", "x".repeat(size));
-        let execution = session.prepare(&query, None).unwrap();
+        let execution = session.prepare(&query, Default::default(), None).unwrap();
         let outcome = session.execute(&execution, None).unwrap();
         assert_eq!(outcome.disposition, Disposition::Completed);
         assert_eq!(outcome.message.len(), query.len());
@@ -118,7 +118,9 @@ fn drop_resets_exchange() {
 fn execution_can_outlive_session() {
     let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
-    let execution = session.prepare("SHOW X;", None).unwrap();
+    let execution = session
+        .prepare("SHOW X;", Default::default(), None)
+        .unwrap();
     drop(session);
     server.opened();
     assert!(matches!(server.next(), ServerEvent::Reset(Reason::CANCEL)));
@@ -222,7 +224,7 @@ fn retry_reuses_reference() {
         let session =
             Session::connect(&server.origin, None, None, &short_timeouts(), None).unwrap();
         server.opened();
-        let execution = session.prepare(query, None).unwrap();
+        let execution = session.prepare(query, Default::default(), None).unwrap();
         let error = session.execute(&execution, None).unwrap_err();
         assert_eq!(
             (error.kind, error.reference.as_deref()),
@@ -250,7 +252,9 @@ fn malformed_frame_is_not_resent() {
     let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     server.opened();
-    let execution = session.prepare("STATUS;", None).unwrap();
+    let execution = session
+        .prepare("STATUS;", Default::default(), None)
+        .unwrap();
     let error = session.execute(&execution, None).unwrap_err();
     assert_eq!(
         (error.kind, error.reference.as_deref()),
@@ -312,7 +316,7 @@ fn deadlines_end_every_wait() {
 
     let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
-    let execution = session.prepare("HANG;", None).unwrap();
+    let execution = session.prepare("HANG;", Default::default(), None).unwrap();
     let error = session
         .execute(&execution, Some(&short_deadline()))
         .unwrap_err();
@@ -327,7 +331,9 @@ fn deadlines_end_every_wait() {
             .kind,
         ErrorKind::Deadline
     );
-    let next = session.prepare("SHOW X;", None).unwrap();
+    let next = session
+        .prepare("SHOW X;", Default::default(), None)
+        .unwrap();
     assert_eq!(
         session.execute(&next, None).unwrap().disposition,
         Disposition::Completed
@@ -339,7 +345,9 @@ fn triggered_token_sends_nothing() {
     let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     server.opened();
-    let execution = session.prepare("SHOW X;", None).unwrap();
+    let execution = session
+        .prepare("SHOW X;", Default::default(), None)
+        .unwrap();
     let (triggered, expired) = (Cancel::new(), Cancel::with_deadline(Duration::ZERO));
     triggered.trigger();
     expired.trigger();
@@ -353,7 +361,10 @@ fn triggered_token_sends_nothing() {
             (kind, Some(execution.reference()))
         );
         assert_eq!(
-            session.prepare("SHOW X;", Some(&cancel)).unwrap_err().kind,
+            session
+                .prepare("SHOW X;", Default::default(), Some(&cancel))
+                .unwrap_err()
+                .kind,
             kind
         );
         assert_eq!(session.next_event(Some(&cancel)).unwrap_err().kind, kind);
@@ -389,7 +400,7 @@ fn trigger_cancels_all_calls() {
 fn foreign_execution_is_rejected() {
     let server = Server::start(vec![Behaviour::Lead]);
     let (owner, other) = (connect(&server), connect(&server));
-    let execution = owner.prepare("SHOW X;", None).unwrap();
+    let execution = owner.prepare("SHOW X;", Default::default(), None).unwrap();
     let error = other.execute(&execution, None).unwrap_err();
     assert_eq!(
         (error.kind, error.reference.as_deref()),
@@ -408,7 +419,7 @@ fn threads_share_a_session() {
             scope.spawn(move || {
                 for round in 0..50 {
                     let query = format!("SHOW {};", "y".repeat(thread * 100 + round));
-                    let execution = session.prepare(&query, None).unwrap();
+                    let execution = session.prepare(&query, Default::default(), None).unwrap();
                     let outcome = session.execute(&execution, None).unwrap();
                     assert_eq!(outcome.message.len(), query.len());
                     assert_eq!(outcome.reference.as_deref(), Some(execution.reference()));

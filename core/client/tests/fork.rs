@@ -34,7 +34,9 @@ fn inherited_handles_are_closed_and_leaked() {
         || Session::connect(&server.origin, None, None, &Options::default(), None).unwrap();
     let session = connect();
     server.opened();
-    let execution = session.prepare("SHOW X;", None).unwrap();
+    let execution = session
+        .prepare("SHOW X;", Default::default(), None)
+        .unwrap();
     let cancel = Cancel::new();
     let fields = [number()];
     let expected = EndpointOptions {
@@ -77,7 +79,10 @@ fn inherited_handles_are_closed_and_leaked() {
         (ErrorKind::Closed, Some(execution.reference()))
     );
     assert_eq!(
-        session.prepare("SHOW X;", None).unwrap_err().kind,
+        session
+            .prepare("SHOW X;", Default::default(), None)
+            .unwrap_err()
+            .kind,
         ErrorKind::Closed
     );
     assert_eq!(
@@ -88,7 +93,9 @@ fn inherited_handles_are_closed_and_leaked() {
     drop((execution, session));
 
     let session = connect();
-    let execution = session.prepare("SHOW Y;", None).unwrap();
+    let execution = session
+        .prepare("SHOW Y;", Default::default(), None)
+        .unwrap();
     assert_eq!(
         session.next_event(Some(&cancel)).unwrap_err().kind,
         ErrorKind::Closed

@@ -70,7 +70,9 @@ fn certificate_name_and_issuer_are_verified() {
         request.uri().authority().unwrap().as_str(),
         server.origin.authority()
     );
-    let execution = session.prepare("SHOW X;", None).unwrap();
+    let execution = session
+        .prepare("SHOW X;", Default::default(), None)
+        .unwrap();
     assert_eq!(
         session.execute(&execution, None).unwrap().disposition,
         Disposition::Completed

@@ -127,7 +127,9 @@ fn for_each_case<T: Sync>(cases: &[T], run: impl Fn(&T) + Sync) {
 
 /// Asserts that the session can still run a command.
 fn assert_usable(session: &Session, name: &str) {
-    let execution = session.prepare("SHOW X;", None).unwrap();
+    let execution = session
+        .prepare("SHOW X;", Default::default(), None)
+        .unwrap();
     let outcome = session.execute(&execution, None);
     let outcome = outcome.unwrap_or_else(|error| panic!("{name}: {error}"));
     assert_eq!(outcome.disposition, Disposition::Completed, "{name}");
@@ -164,7 +166,9 @@ fn in_session(name: &str, end: End, fault: impl Fn(&mut Conn) + Send + Sync + 's
         ..Options::default()
     };
     let session = open(&peer.origin, &options).unwrap();
-    let execution = session.prepare("CREATE X;", None).unwrap();
+    let execution = session
+        .prepare("CREATE X;", Default::default(), None)
+        .unwrap();
     let (outcome, page) = std::thread::scope(|scope| {
         let page = scope.spawn(|| session.suggest("", 0, 1, None, None));
         let outcome = session.execute(&execution, None);
@@ -197,7 +201,9 @@ fn in_session(name: &str, end: End, fault: impl Fn(&mut Conn) + Send + Sync + 's
         }
     }
     if end == End::Refused {
-        let next = session.prepare("SHOW X;", None).unwrap();
+        let next = session
+            .prepare("SHOW X;", Default::default(), None)
+            .unwrap();
         let error = session.execute(&next, None).expect_err(name);
         assert_eq!(error.kind, ErrorKind::Connect, "{name}: {error}");
         let error = session.suggest("", 0, 1, None, None).expect_err(name);
@@ -450,7 +456,9 @@ fn refused_reconnect_is_retried() {
             }
         });
         let session = connect(&peer.origin).unwrap();
-        let execution = session.prepare("CREATE X;", None).unwrap();
+        let execution = session
+            .prepare("CREATE X;", Default::default(), None)
+            .unwrap();
         let outcome = session.execute(&execution, None);
         assert!(outcome.is_ok(), "{status}: {outcome:?}");
         let reference = execution.reference();
@@ -857,7 +865,7 @@ fn check_stall(
     let until = finished.clone();
     let peer = Peer::once(move |conn| stop(conn, &until));
     let session = open(&peer.origin, &short_timeouts(query)).unwrap();
-    let execution = session.prepare(query, None).unwrap();
+    let execution = session.prepare(query, Default::default(), None).unwrap();
     let outcome = session.execute(&execution, None);
     let outcome = outcome.unwrap_or_else(|error| panic!("{name}: {error}"));
     assert_eq!(outcome.disposition, Disposition::Completed, "{name}");
@@ -923,7 +931,7 @@ fn drop_does_not_wait_for_stalled_server() {
     });
     let session = connect(&peer.origin).unwrap();
     let query = format!("CREATE {};", "x".repeat(3 << 20));
-    let execution = session.prepare(&query, None).unwrap();
+    let execution = session.prepare(&query, Default::default(), None).unwrap();
     let deadline = nervix_client::Cancel::with_deadline(Duration::from_millis(50));
     let error = session.execute(&execution, Some(&deadline)).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Deadline);

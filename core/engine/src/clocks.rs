@@ -1,6 +1,6 @@
 //! Attached domain clocks and their unread events, coalesced per domain (K-1 to K-5, B-9).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nervix_wire::types::{
@@ -384,6 +384,13 @@ impl Clocks {
                 wakeup.at(due);
             }
         }
+    }
+
+    /// Returns the domains whose clocks are attached on `conn`.
+    pub(crate) fn domains_on(&self, conn: ConnId) -> BTreeSet<Arc<str>> {
+        let clocks = self.clocks.values();
+        let attached = clocks.filter(|clock| clock.state == AttachState::Attached(conn));
+        attached.map(|clock| Arc::clone(&clock.domain)).collect()
     }
 
     /// Returns whether any clock is still attached on `conn`.

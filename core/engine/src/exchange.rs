@@ -49,6 +49,14 @@ pub(crate) enum PendingRequest {
     Close(EndpointId, Role),
     /// Releases the endpoint of an abandoned open, identified by its request ID.
     Release(u64, Role),
+    ReleaseLeftover(Leftover),
+}
+
+/// A subscription or a clock that has moved to another exchange.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Leftover {
+    Subscription(Arc<str>),
+    Clock(Arc<str>),
 }
 
 impl PendingRequest {
@@ -78,6 +86,7 @@ impl PendingRequest {
                 | Self::AttachTransaction
                 | Self::Restore(..)
                 | Self::Release(..)
+                | Self::ReleaseLeftover(_)
         )
     }
 
@@ -121,6 +130,9 @@ pub(crate) struct Exchange {
     /// Another exchange took over, so requests may have been abandoned.
     superseded: bool,
     pending: BTreeMap<u64, Pending>,
+    /// The requests that count toward the limit. Searches use this, because there may be any number
+    /// of batches.
+    limited: BTreeSet<u64>,
     /// The total size of partial replies.
     reassembly_bytes: usize,
     /// Abandoned requests that the server still counts as in flight (C-6).
@@ -156,6 +168,7 @@ impl Exchange {
             ids_exhausted: false,
             superseded: false,
             pending: BTreeMap::new(),
+            limited: BTreeSet::new(),
             reassembly_bytes: 0,
             abandoned: BTreeSet::new(),
         }
@@ -188,6 +201,9 @@ impl Exchange {
         let frame = nervix_wire::encode_request(message, &self.dialect);
         let frame = frame.map_err(SendError::Refused)?;
         self.last_id = id;
+        if purpose.counts_toward_limit() {
+            self.limited.insert(id);
+        }
         self.pending.insert(
             id,
             Pending {
@@ -211,12 +227,7 @@ impl Exchange {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        let in_flight = self
-            .pending
-            .values()
-            .filter(|pending| pending.purpose.counts_toward_limit())
-            .count();
-        in_flight.saturating_add(self.abandoned.len()) < MAX_IN_FLIGHT
+        self.limited.len().saturating_add(self.abandoned.len()) < MAX_IN_FLIGHT
     }
 
     /// Matches a reply to its request, which stays in flight until [`Exchange::remove_request`].
@@ -301,28 +312,45 @@ impl Exchange {
 
     /// Removes a request after its reply has been handled.
     pub(crate) fn remove_request(&mut self, id: u64) {
+        self.limited.remove(&id);
         if let Some(pending) = self.pending.remove(&id) {
             self.served_host |= pending.purpose.is_host_initiated();
         }
     }
 
-    pub(crate) fn find_request(&self, target: &PendingRequest) -> Option<u64> {
-        self.pending
-            .iter()
-            .find(|(_, pending)| pending.purpose == *target)
-            .map(|(id, _)| *id)
+    fn limited(&self) -> impl Iterator<Item = (u64, &Pending)> {
+        let ids = self.limited.iter();
+        ids.filter_map(|id| Some((*id, self.pending.get(id)?)))
     }
 
+    /// Returns the requests in flight, other than batches.
+    pub(crate) fn limited_requests(&self) -> impl Iterator<Item = &PendingRequest> {
+        self.limited().map(|(_, pending)| &pending.purpose)
+    }
+
+    pub(crate) fn has_batches(&self) -> bool {
+        self.pending.len() > self.limited.len()
+    }
+
+    /// Returns the ID of a request other than a batch.
+    pub(crate) fn find_request(&self, target: &PendingRequest) -> Option<u64> {
+        let (id, _) = self
+            .limited()
+            .find(|(_, pending)| pending.purpose == *target)?;
+        Some(id)
+    }
+
+    /// Returns whether closing the exchange would lose no reply that matters.
     pub(crate) fn is_idle(&self) -> bool {
-        self.pending.is_empty()
+        let is_release = |request| matches!(request, &PendingRequest::ReleaseLeftover(_));
+        !self.has_batches() && self.limited_requests().all(is_release)
     }
 
     /// When the oldest request in flight was sent.
     pub(crate) fn oldest_sent_at(&self) -> Option<Instant> {
-        self.pending
-            .values()
-            .filter(|pending| !pending.purpose.is_exempt_from_timeout())
-            .map(|pending| pending.sent)
+        self.limited()
+            .filter(|(_, pending)| !pending.purpose.is_exempt_from_timeout())
+            .map(|(_, pending)| pending.sent)
             .min()
     }
 
@@ -334,13 +362,14 @@ impl Exchange {
     pub(crate) fn retain_requests(&mut self, keep: impl Fn(&PendingRequest) -> bool) {
         self.superseded = true;
         let abandoned = &mut self.abandoned;
+        let limited = &mut self.limited;
         let reassembly_bytes = &mut self.reassembly_bytes;
         self.pending.retain(|id, pending| {
             let is_retained = keep(&pending.purpose);
             if let (false, Some(parts)) = (is_retained, &pending.parts) {
                 *reassembly_bytes = reassembly_bytes.saturating_sub(parts.received());
             }
-            if !is_retained && pending.purpose.counts_toward_limit() {
+            if !is_retained && limited.remove(id) {
                 abandoned.insert(*id);
             }
             is_retained

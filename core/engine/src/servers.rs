@@ -3,6 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use nervix_wire::types::LeaderEndpoints;
+
+use crate::api::truncate_message;
 use crate::origin::Origin;
 use crate::time::nanos;
 
@@ -101,7 +104,22 @@ impl ServerList {
         }
     }
 
-    pub(crate) fn learn(&mut self, origin: &Origin) {
+    /// Records the leader's address. Fails if it is missing or unsafe to follow (T-2).
+    pub(crate) fn learn_leader(&mut self, leader: &LeaderEndpoints) -> Result<Origin, String> {
+        let origin = leader
+            .grpc_uri
+            .as_deref()
+            .ok_or_else(|| "the leader has no address".to_owned())
+            .and_then(|uri| self.parse_redirect(uri))
+            .map_err(|reason| {
+                let reason = truncate_message(reason);
+                format!("the leader that the server named cannot be followed: {reason}")
+            })?;
+        self.learn(&origin);
+        Ok(origin)
+    }
+
+    fn learn(&mut self, origin: &Origin) {
         if self.seeds.contains(origin) || self.discovered_origins.contains(origin) {
             return;
         }

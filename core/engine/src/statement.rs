@@ -220,6 +220,12 @@ fn effect(words: &[Token<'_>]) -> TransactionEffect {
     }
 }
 
+/// Returns whether the query is ATTACH DOMAIN CLOCK. For other queries, reads only one token.
+pub(crate) fn is_clock_attach(query: &str) -> bool {
+    let first = tokenize(query).find(|token| token.kind != TokenKind::Comment && !token.is(";"));
+    first.is_some_and(|token| token.is("ATTACH")) && route(query, false) == Route::AttachClock
+}
+
 /// Routes a query (L-2), refusing statements that are not allowed in a transaction (L-3).
 pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
     let all = statements(query);
@@ -356,7 +362,7 @@ fn route_upload(words: &[Token<'_>]) -> Result<Route, Route> {
     })
 }
 
-/// Normalizes a RESTORE: uppercase keywords, single spaces and no default clause (RP-1).
+/// Normalizes a RESTORE: uppercase keywords, single spaces and no default clause (W-1).
 fn route_restore(words: &[Token<'_>]) -> Result<Route, Route> {
     let file = path_after(words, "FROM", "the archive file")?;
     let default = ["ON", "EXISTING", "USER", "FAIL"];
@@ -626,7 +632,7 @@ mod tests {
         );
     }
 
-    // rule: L-2, RP-1
+    // rule: L-2, W-1
     #[test]
     fn normalizes_restore() {
         for (query, sent) in [

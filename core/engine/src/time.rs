@@ -1,5 +1,6 @@
 //! Monotonic time, and the computation of the next wake-up.
 
+use std::collections::BTreeSet;
 use std::ops::Add;
 use std::time::Duration;
 
@@ -62,6 +63,14 @@ impl Wakeup {
     pub(crate) fn at(&mut self, due: Instant) {
         if due > self.now && self.earliest.is_none_or(|earliest| due < earliest) {
             self.earliest = Some(due);
+        }
+    }
+
+    /// Reports every timer of an index, without visiting them. A key's default must be its minimum.
+    pub(crate) fn at_each<K: Ord + Default>(&mut self, timers: &BTreeSet<(Instant, K)>) {
+        let first_unexpired = (self.now + Duration::from_nanos(1), K::default());
+        if let Some((due, _)) = timers.range(first_unexpired..).next() {
+            self.at(*due);
         }
     }
 

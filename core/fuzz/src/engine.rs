@@ -220,7 +220,10 @@ impl Harness {
                     u.choose(STATEMENTS)?
                 };
                 let entropy = self.entropy();
-                let (execution, _) = self.engine.prepare(now, text, entropy);
+                let (execution, _) = self
+                    .engine
+                    .prepare(now, text, entropy, Default::default())
+                    .unwrap();
                 self.executions.push(execution);
                 self.call(Call::Execute(execution));
             }
@@ -258,7 +261,7 @@ impl Harness {
                     _ => (text.to_owned(), options),
                 };
                 let entropy = self.entropy();
-                if let Ok((execution, _)) = self.engine.prepare_with(now, &text, entropy, options) {
+                if let Ok((execution, _)) = self.engine.prepare(now, &text, entropy, options) {
                     self.executions.push(execution);
                 }
             }
@@ -553,7 +556,6 @@ impl Harness {
             0 => ArchiveEnd::Failed("the disk is full".to_owned()),
             1 => ArchiveEnd::Lost {
                 cause: Cause::Lost("connection lost".to_owned()),
-                transferred_bytes: u.int_in_range(0..=9)?,
                 fully_sent: u.arbitrary()?,
             },
             2 => ArchiveEnd::Uploaded(generators::sample(u)?),

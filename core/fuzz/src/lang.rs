@@ -21,7 +21,9 @@ fn classify(text: &str) {
         mono: nervix_engine::Instant::from_nanos(1),
         unix_millis: 1,
     };
-    let (execution, _) = engine.prepare(now, text, [0; 10]);
+    let (execution, _) = engine
+        .prepare(now, text, [0; 10], Default::default())
+        .unwrap();
     engine.call(
         now,
         nervix_engine::CallId(1),

@@ -1,4 +1,4 @@
-//! The UploadResource, RestoreBackup and DownloadBackup calls (T-1, U-1, A-2, RP-1).
+//! The UploadResource, RestoreBackup and DownloadBackup calls (T-1, U-1, A-2, W-1).
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, Future};
@@ -10,18 +10,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::SendStream;
-use nervix_engine::{ArchiveEnd, ArchiveStep, Cause, Origin, ARCHIVE_REQUEST_ID};
+use nervix_engine::{ArchiveEnd, ArchiveStep, Cause, Origin, ARCHIVE_REQUEST_ID, CONNECT_TIMEOUT};
 use nervix_wire::types::{
     BackupArchiveSummary, BackupDownloadPart, BackupDownloadRequest, Fingerprint, RestoreChunk,
     RestoreMessage, RestorePart, RestoreStart, UploadChunk, UploadMessage, UploadPart, UploadStart,
 };
-use nervix_wire::{Dialect, EncodeError, Frame, Limits, ProtocolVersion, Violation};
+use nervix_wire::{EncodeError, Frame, Limits, ProtocolVersion, Violation};
 use tokio::time::timeout;
 
-use super::{reserve, ArchiveTimeouts, LocalFile, Source, Transfer};
+use super::{reserve, Job, LocalFile, Source, Transfer};
 use crate::framing::Message;
 use crate::keepalive::Connection;
-use crate::stream::{self, ConnectConfig, ResponseReader};
+use crate::stream::{self, CallEnd, ResponseReader};
 
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 const RESTORE: &str = "/nervix.session.Session/RestoreBackup";
@@ -29,11 +29,6 @@ const DOWNLOAD: &str = "/nervix.session.Session/DownloadBackup";
 
 const UPLOAD_CHUNK_BYTES: usize = 64 << 10;
 const RESTORE_CHUNK_BYTES: usize = 256 << 10;
-
-/// The most attempts at one transfer while the server keeps changing its limits.
-const MAX_ATTEMPTS: u32 = 4;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum TransferError {
     Lost(Cause),
@@ -61,59 +56,28 @@ impl From<EncodeError> for TransferError {
     }
 }
 
-/// Runs a transfer step, restarting it if the server's limits change.
-pub(super) async fn run(
-    transfer: &Transfer,
-    local_file: &mut LocalFile,
-    (step, mut dialect): (&ArchiveStep, Dialect),
-    config: ConnectConfig,
-    timeouts: ArchiveTimeouts,
-) -> ArchiveEnd {
-    for _ in 0..MAX_ATTEMPTS {
-        // Whether the server may have received the entire archive.
-        let mut fully_sent = false;
-        let result = attempt(
-            transfer,
-            local_file,
-            (step, dialect),
-            config.clone(),
-            timeouts,
-            &mut fully_sent,
-        )
-        .await;
-        return match result {
-            Ok(end) => end,
-            Err(TransferError::Local(reason)) => ArchiveEnd::Failed(reason),
-            // The call had no effect, so it is safe to retry (F-10).
-            Err(TransferError::Limits(limits)) => {
-                dialect.limits = limits;
-                continue;
-            }
-            Err(TransferError::Lost(cause)) => ArchiveEnd::Lost {
-                cause,
-                transferred_bytes: transfer.transferred_bytes(),
-                fully_sent,
-            },
-        };
-    }
-    ArchiveEnd::Lost {
-        cause: Cause::Lost("the server keeps changing its limits".to_owned()),
-        transferred_bytes: transfer.transferred_bytes(),
-        fully_sent: false,
+/// Makes one attempt at a transfer.
+pub(super) async fn run(transfer: &Transfer, local_file: &mut LocalFile, job: &Job) -> ArchiveEnd {
+    // Whether the server may have received the entire archive.
+    let mut fully_sent = false;
+    match attempt(transfer, local_file, job, &mut fully_sent).await {
+        Ok(end) => end,
+        Err(TransferError::Local(reason)) => ArchiveEnd::Failed(reason),
+        Err(TransferError::Limits(limits)) => ArchiveEnd::LimitsChanged(limits),
+        Err(TransferError::Lost(cause)) => ArchiveEnd::Lost { cause, fully_sent },
     }
 }
 
 async fn attempt(
     transfer: &Transfer,
     local_file: &mut LocalFile,
-    (step, dialect): (&ArchiveStep, Dialect),
-    config: ConnectConfig,
-    timeouts: ArchiveTimeouts,
+    job: &Job,
     fully_sent: &mut bool,
 ) -> Result<ArchiveEnd, TransferError> {
+    let dialect = job.dialect;
     let offered = (dialect.protocol != ProtocolVersion::Nxsm).then_some(dialect.limits);
     let chunk_size = |preferred: usize| preferred.min(dialect.limits.frame / 2);
-    match (step, &mut *local_file) {
+    match (&job.step, &mut *local_file) {
         (
             ArchiveStep::Upload {
                 origin,
@@ -133,12 +97,12 @@ async fn attempt(
             let frame = |part| nervix_wire::encode_upload_in(&UploadMessage { part }, &dialect);
             let start = frame(UploadPart::UploadStart(start))?;
             let chunk = |bytes| frame(UploadPart::UploadChunk(UploadChunk { bytes }));
-            let mut call = Call::open(origin, config, UPLOAD, offered, timeouts).await?;
+            let mut call = RpcCall::open(origin, UPLOAD, offered, job).await?;
             call.send(start, false).await?;
             let size = chunk_size(UPLOAD_CHUNK_BYTES);
             call.send_archive(transfer, source, size, chunk, fully_sent)
                 .await?;
-            let reply = call.reply(timeouts.reply).await?;
+            let reply = call.reply(job.reply_timeout).await?;
             Ok(ArchiveEnd::Uploaded(nervix_wire::decode_upload_reply(
                 &reply,
             )?))
@@ -163,12 +127,12 @@ async fn attempt(
             let frame = |part| nervix_wire::encode_restore_in(&RestoreMessage { part }, &dialect);
             let start = frame(RestorePart::RestoreStart(start))?;
             let chunk = |bytes| frame(RestorePart::RestoreChunk(RestoreChunk { bytes }));
-            let mut call = Call::open(origin, config, RESTORE, offered, timeouts).await?;
+            let mut call = RpcCall::open(origin, RESTORE, offered, job).await?;
             call.send(start, false).await?;
             let size = chunk_size(RESTORE_CHUNK_BYTES);
             call.send_archive(transfer, source, size, chunk, fully_sent)
                 .await?;
-            let reply = call.reply(timeouts.reply).await?;
+            let reply = call.reply(job.reply_timeout).await?;
             let reply = nervix_wire::decode_restore_reply(&reply)?;
             Ok(ArchiveEnd::Restored(Box::new(reply)))
         }
@@ -185,7 +149,7 @@ async fn attempt(
             let request = nervix_wire::encode_backup_request(&BackupDownloadRequest {
                 execution_reference: reference.to_string(),
             })?;
-            let mut call = Call::open(origin, config, DOWNLOAD, None, timeouts).await?;
+            let mut call = RpcCall::open(origin, DOWNLOAD, None, job).await?;
             call.send(request, true).await?;
             call.receive_archive(transfer, local_file, summary).await
         }
@@ -197,26 +161,25 @@ async fn attempt(
 }
 
 /// A gRPC call on a dedicated connection.
-struct Call {
+struct RpcCall {
     connection: Connection,
     sending: SendStream<Message>,
     reader: ResponseReader,
     _requests: SendRequest<Message>,
     received: VecDeque<Frame>,
-    end_cause: Option<Cause>,
+    end: Option<CallEnd>,
     frame_timeout: Duration,
 }
 
-impl Call {
+impl RpcCall {
     async fn open(
         origin: &Origin,
-        config: ConnectConfig,
         path: &str,
         offered: Option<Limits>,
-        timeouts: ArchiveTimeouts,
+        job: &Job,
     ) -> Result<Self, Cause> {
-        let opening = stream::open(origin, config, path, offered.as_ref());
-        let opened = timeout(CONNECT_TIMEOUT, opening).await;
+        let opening = stream::open(origin, job.config.clone(), path, offered.as_ref());
+        let opened = timeout(CONNECT_TIMEOUT.min(job.reply_timeout), opening).await;
         let timed_out = |_| Cause::Unreachable(format!("{origin} did not answer in time"));
         let opened = opened.map_err(timed_out)?.map_err(Cause::Unreachable)?;
         Ok(Self {
@@ -225,24 +188,24 @@ impl Call {
             reader: ResponseReader::new(opened.response, offered),
             _requests: opened.requests,
             received: VecDeque::new(),
-            end_cause: None,
-            frame_timeout: timeouts.frame,
+            end: None,
+            frame_timeout: job.frame_timeout,
         })
     }
 
     /// Polls the connection. Reading pauses while a frame is unconsumed, so that a slow disk
     /// applies backpressure to the server.
     fn drive(&mut self, cx: &mut Context<'_>) {
-        while self.end_cause.is_none() && self.received.is_empty() {
+        while self.end.is_none() && self.received.is_empty() {
             let connection_error = match Pin::new(&mut self.connection).poll(cx) {
                 Poll::Ready(reason) => Some(reason),
                 Poll::Pending => None,
             };
             match self.reader.poll(cx, |frame| self.received.push_back(frame)) {
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(cause)) => self.end_cause = Some(cause),
+                Poll::Ready(Err(end)) => self.end = Some(end),
                 Poll::Pending => match connection_error {
-                    Some(reason) => self.end_cause = Some(Cause::Lost(reason)),
+                    Some(reason) => self.end = Some(Cause::Lost(reason).into()),
                     None => return,
                 },
             }
@@ -255,7 +218,7 @@ impl Call {
         self.sending.reserve_capacity(1);
         let has_capacity = poll_fn(|cx| {
             self.drive(cx);
-            if self.end_cause.is_some() || !self.received.is_empty() {
+            if self.end.is_some() || !self.received.is_empty() {
                 return Poll::Ready(false);
             }
             while self.sending.capacity() == 0 {
@@ -277,33 +240,31 @@ impl Call {
     }
 
     /// Waits for the reply to an upload or a restore.
-    async fn reply(&mut self, frame_timeout: Duration) -> Result<Frame, TransferError> {
-        self.next(frame_timeout)
-            .await
-            .map_err(|cause| match self.reader.changed_limits() {
-                Some(limits) => TransferError::Limits(limits),
-                None => TransferError::Lost(cause),
-            })
+    async fn reply(&mut self, limit: Duration) -> Result<Frame, TransferError> {
+        self.next(limit).await.map_err(|end| match end {
+            CallEnd::Closed(cause) => TransferError::Lost(cause),
+            CallEnd::LimitsChanged(limits) => TransferError::Limits(limits),
+        })
     }
 
     /// Waits for the next frame.
-    async fn next(&mut self, frame_timeout: Duration) -> Result<Frame, Cause> {
+    async fn next(&mut self, limit: Duration) -> Result<Frame, CallEnd> {
+        let lost = |reason: &str| CallEnd::Closed(Cause::Lost(reason.to_owned()));
         let next = poll_fn(|cx| {
             self.drive(cx);
-            match (self.received.pop_front(), self.end_cause.take()) {
-                (Some(frame), end_cause) => {
-                    self.end_cause = end_cause;
-                    Poll::Ready(Ok(frame))
+            if let Some(frame) = self.received.pop_front() {
+                return Poll::Ready(Ok(frame));
+            }
+            match self.end.take() {
+                Some(CallEnd::Closed(Cause::Status { code: 0, .. })) => {
+                    Poll::Ready(Err(lost("the server ended the call without an answer")))
                 }
-                (None, Some(Cause::Status { code: 0, .. })) => Poll::Ready(Err(Cause::Lost(
-                    "the server ended the call without an answer".to_owned(),
-                ))),
-                (None, Some(cause)) => Poll::Ready(Err(cause)),
-                (None, None) => Poll::Pending,
+                Some(end) => Poll::Ready(Err(end)),
+                None => Poll::Pending,
             }
         });
-        let timed_out = |_| Cause::Lost("timed out waiting for the server".to_owned());
-        timeout(frame_timeout, next).await.map_err(timed_out)?
+        let next = timeout(limit, next).await;
+        next.map_err(|_| lost("timed out waiting for the server"))?
     }
 
     /// Sends an archive in chunks of `size` bytes, then half-closes the stream.
@@ -326,7 +287,7 @@ impl Call {
             source.file.read_exact(&mut bytes).map_err(|_| changed())?;
             hasher.update(&bytes);
             remaining = remaining.saturating_sub(length as u64);
-            // Without the last chunk, the server cannot apply a modified archive (RP-2).
+            // Without the last chunk, the server cannot apply a modified archive (W-2).
             if remaining == 0 && *hasher.finalize().as_bytes() != source.digest {
                 return Err(changed());
             }
@@ -352,7 +313,10 @@ impl Call {
         let violation = |message: &'static str| TransferError::from(Violation::new("A-3", message));
         let mut hasher: Option<blake3::Hasher> = None;
         loop {
-            let frame = self.next(self.frame_timeout).await?;
+            let frame = self
+                .next(self.frame_timeout)
+                .await
+                .map_err(CallEnd::into_cause)?;
             let LocalFile::Target { file, .. } = local_file else {
                 return Err(violation("an unexpected archive"));
             };

@@ -7,10 +7,10 @@ use nervix_wire::types::{
     AttachDomainClockRequest, ClientRequest, SubscribeRequest, SubscriptionType, UnsubscribeRequest,
 };
 
-use super::commands::Progress;
 use super::Engine;
-use crate::api::{CallId, CallResult, Cause, ConnId, Error, ErrorKind, ExecutionId, Now};
-use crate::exchange::{PendingRequest, SendError};
+use crate::api::{CallId, Cause, ConnId, Error, ErrorKind, Now, SubscriptionId};
+use crate::commands::{Commands, Progress};
+use crate::exchange::{Exchange, PendingRequest, SendError};
 use crate::restoration::RestorationCause;
 use crate::subscriptions::SubscriptionState;
 
@@ -30,20 +30,16 @@ impl Engine {
         while self.deliver() {
             self.send_requests(now);
         }
-        self.close_retired();
+        self.drive_retired(now);
         self.connect_if_needed(now);
     }
 
     fn send_requests(&mut self, now: Now) {
-        self.undo_abandoned_opens(now);
+        self.with_commands(now, Commands::undo_abandoned_opens);
         if self.restore(now) && self.open_endpoints(now) {
-            self.attach_transaction(now);
+            self.with_commands(now, Commands::attach_transaction);
         }
-        self.end_abandoned(now);
-        while self.step(now) == Progress::Advanced {
-            self.end_abandoned(now);
-            self.undo_abandoned_opens(now);
-        }
+        while self.with_commands(now, Commands::advance) == Progress::Advanced {}
         self.send_lookups(now);
         let (endpoints, cx) = &mut self.endpoints(now);
         endpoints.drive(cx);
@@ -89,49 +85,7 @@ impl Engine {
                 Cause::Lost("the server did not answer within the request timeout".to_owned());
             self.on_exchange_lost(now, conn, cause, true);
         }
-        let expired: Vec<(ExecutionId, CallId)> = self
-            .runs
-            .iter()
-            .filter(|run| run.deadline <= now.mono && !self.has_archive_step(run.execution))
-            .map(|run| (run.execution, run.call))
-            .collect();
-        for (execution, call) in expired {
-            let entry = self.executions.get(&execution);
-            // An available outcome takes precedence over the deadline.
-            if let Some(outcome) = entry.and_then(|entry| entry.outcome.clone()) {
-                self.runs.retain(|run| run.call != call);
-                self.finish(call, Ok(CallResult::Outcome(outcome)));
-                self.forget_if_released(execution);
-                continue;
-            }
-            let cause = entry.and_then(|entry| entry.cause.clone());
-            let (kind, text) = if entry.is_some_and(|entry| entry.in_flight.is_some()) {
-                (
-                    ErrorKind::Connect,
-                    "no reply arrived within the retry timeout",
-                )
-            } else if self.current.is_some() {
-                (
-                    ErrorKind::Transport,
-                    "it was still queued behind earlier requests when the retry timeout expired",
-                )
-            } else {
-                (
-                    ErrorKind::Connect,
-                    "no session was open within the retry timeout",
-                )
-            };
-            let (kind, text) = cause.unwrap_or((kind, text.to_owned()));
-            // Map the last cause to an error kind that a timed-out execute may return.
-            let kind = match kind {
-                ErrorKind::Connect | ErrorKind::Protocol => kind,
-                _ => ErrorKind::Transport,
-            };
-            let error = self.unknown_outcome_error(execution, kind, &text);
-            self.runs.retain(|run| run.call != call);
-            self.finish(call, Err(error));
-            self.forget_if_released(execution);
-        }
+        self.with_commands(now, Commands::expire);
         let expired: Vec<CallId> = self
             .lookups
             .iter()
@@ -140,7 +94,10 @@ impl Engine {
             .collect();
         for call in expired {
             if let Some(lookup) = self.lookups.remove(&call) {
-                let cause = lookup.cause;
+                let outage = self.outage.clone();
+                let cause = outage
+                    .map(|error| (error.kind, error.message))
+                    .or(lookup.cause);
                 let (kind, text) = cause.unwrap_or((
                     ErrorKind::Connect,
                     "no reply arrived within the retry timeout".to_owned(),
@@ -200,7 +157,7 @@ impl Engine {
         let Some(conn) = self.current else {
             return false;
         };
-        if self.forbids_restoring(conn) {
+        if self.commands.forbids_restoring(conn) {
             return true;
         }
         for domain in self.clocks.due(now.mono, conn) {
@@ -221,50 +178,55 @@ impl Engine {
             }
             self.clocks.set_attaching(&domain, conn);
         }
-        for sub in self.subscriptions.due(now.mono) {
-            let Some(entry) = self
-                .subscriptions
-                .get(sub)
-                .filter(|entry| !self.is_opening(&entry.name))
-            else {
-                continue;
-            };
-            let request = ClientRequest::SubscribeRequest(SubscribeRequest {
-                domain: entry.domain.clone(),
-                statement: entry.statement.to_string(),
-                subscription_type: SubscriptionType::Row,
-                expected_schema: Some((*entry.schema).clone()),
-            });
+        while let Some((id, request)) = self.next_restoration(now) {
             if self
-                .send(now, conn, PendingRequest::Reopen(sub), request)
+                .send(now, conn, PendingRequest::Reopen(id), request)
                 .is_err()
             {
                 return false;
             }
-            self.subscriptions
-                .move_to(sub, SubscriptionState::Reopening);
+            self.subscriptions.move_to(id, SubscriptionState::Reopening);
         }
-        for sub in self.subscriptions.due_for_deletion(now.mono) {
-            // If sent after a subscribe for the same name, this would delete the new subscription.
-            let Some(entry) = self
-                .subscriptions
-                .get(sub)
-                .filter(|entry| !self.is_opening(&entry.name) && !self.is_deleting(sub))
-            else {
-                continue;
-            };
-            let request = ClientRequest::UnsubscribeRequest(UnsubscribeRequest {
-                subscription: entry.name.to_string(),
-            });
+        while let Some((id, request)) = self.next_deletion(now) {
             if self
-                .send(now, conn, PendingRequest::Drop(sub), request)
+                .send(now, conn, PendingRequest::Drop(id), request)
                 .is_err()
             {
                 return false;
             }
-            self.subscriptions.move_to(sub, SubscriptionState::Dropping);
+            self.subscriptions.move_to(id, SubscriptionState::Dropping);
         }
         true
+    }
+
+    fn next_restoration(&self, now: Now) -> Option<(SubscriptionId, ClientRequest)> {
+        let mut due = self.subscriptions.due(now.mono);
+        let (id, sub) = due.find(|(_, sub)| !self.commands.is_opening(&sub.name))?;
+        let request = SubscribeRequest {
+            domain: sub.domain.clone(),
+            statement: sub.statement.to_string(),
+            subscription_type: SubscriptionType::Row,
+            expected_schema: Some((*sub.schema).clone()),
+        };
+        Some((id, ClientRequest::SubscribeRequest(request)))
+    }
+
+    fn next_deletion(&self, now: Now) -> Option<(SubscriptionId, ClientRequest)> {
+        let mut due = self.subscriptions.due_for_deletion(now.mono);
+        // If sent after a subscribe for the same name, this would delete the new subscription.
+        let (id, sub) =
+            due.find(|(id, sub)| !self.commands.is_opening(&sub.name) && !self.is_deleting(*id))?;
+        let subscription = sub.name.to_string();
+        Some((
+            id,
+            ClientRequest::UnsubscribeRequest(UnsubscribeRequest { subscription }),
+        ))
+    }
+
+    /// Returns whether a command that deletes this subscription is in flight.
+    fn is_deleting(&self, sub: SubscriptionId) -> bool {
+        let mut requests = self.exchanges.values().flat_map(Exchange::limited_requests);
+        requests.any(|request| matches!(request, PendingRequest::Unsubscribe(_, id) if *id == sub))
     }
 
     pub(super) fn send_lookups(&mut self, now: Now) {
@@ -310,12 +272,10 @@ impl Engine {
             || self.endpoints.any_attached_on(conn)
             || self.exchanges.get(&conn).is_some_and(|exchange| {
                 // A batch outlives the attachment that it was sent on.
-                exchange.in_flight().any(|pending| {
-                    matches!(
-                        pending,
-                        PendingRequest::Submit(..) | PendingRequest::Backup(_)
-                    )
-                })
+                exchange.has_batches()
+                    || exchange
+                        .limited_requests()
+                        .any(|request| matches!(request, PendingRequest::Backup(_)))
             })
     }
 
@@ -359,7 +319,7 @@ impl Engine {
 
     /// Returns whether any pending call needs a connection.
     pub(super) fn has_waiting_call(&self) -> bool {
-        !self.runs.is_empty()
+        self.commands.has_waiting_call()
             || !self.lookups.is_empty()
             || !self.readers.is_empty()
             || self.endpoints.has_waiting_call()

@@ -68,7 +68,7 @@ impl Engine {
         request: OpenRequest,
     ) {
         // An abandoned transaction is about to end, so the open can wait for it.
-        if self.holds_transaction() && self.transaction_domain().is_some() {
+        if self.commands.holds_transaction() && self.commands.transaction_domain().is_some() {
             let refusal = OpenRefusal::InTransaction;
             let message = "cannot open an endpoint while the session holds a transaction: \
                            COMMIT or REVERT it first";
@@ -90,7 +90,7 @@ impl Engine {
         let Some(conn) = self.current else {
             return false;
         };
-        if self.forbids_restoring(conn) {
+        if self.commands.forbids_restoring(conn) {
             return true;
         }
         let (endpoints, cx) = &mut self.endpoints(now);

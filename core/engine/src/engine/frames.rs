@@ -2,18 +2,12 @@
 
 use std::sync::Arc;
 
-use nervix_wire::types::{
-    LeaderEndpoints, Leadership, ServerBody, ServerMessage, SessionEndReason,
-};
+use nervix_wire::types::{Leadership, ServerBody, ServerMessage, SessionEndReason};
 use nervix_wire::{Dialect, Violation};
 
 use super::Engine;
 use crate::api::{truncate_message, Cause, ConnId, EventKind, Now};
 use crate::endpoint::AttachmentId;
-use crate::origin::Origin;
-
-/// After this many redirects, a server's leadership claim no longer skips a command's backoff.
-const MAX_FAST_REDIRECTS: u32 = 4;
 
 impl Engine {
     pub(super) fn on_frame(
@@ -180,36 +174,13 @@ impl Engine {
         let is_leader = match leadership {
             Leadership::LeaderIsRemote(remote) => {
                 // An unusable address is reported when a command is redirected to it.
-                let _ = self.learn_leader(&remote.leader);
+                let _ = self.servers.learn_leader(&remote.leader);
                 false
             }
             Leadership::LeaderIsServingNode(_) => true,
             Leadership::LeaderUnknown => return,
         };
-        // There is a leader again, so skip the backoff. The limit guards against servers that claim
-        // leadership but keep redirecting.
-        if let Some(run) = self.runs.front_mut() {
-            if std::mem::take(&mut run.leaderless)
-                || (is_leader && run.redirects <= MAX_FAST_REDIRECTS)
-            {
-                run.due = run.due.min(now.mono);
-            }
-        }
-    }
-
-    /// Records the leader's address. Fails if it is missing or unsafe to follow (T-2).
-    pub(super) fn learn_leader(&mut self, leader: &LeaderEndpoints) -> Result<Origin, String> {
-        let origin = leader
-            .grpc_uri
-            .as_deref()
-            .ok_or_else(|| "the leader has no address".to_owned())
-            .and_then(|uri| self.servers.parse_redirect(uri))
-            .map_err(|reason| {
-                let reason = truncate_message(reason);
-                format!("the leader that the server named cannot be followed: {reason}")
-            })?;
-        self.servers.learn(&origin);
-        Ok(origin)
+        self.with_commands(now, |commands, cx| commands.on_leader_known(cx, is_leader));
     }
 
     pub(super) fn on_ending(&mut self, reason: &SessionEndReason) -> Cause {
@@ -217,7 +188,7 @@ impl Engine {
             SessionEndReason::ServerShuttingDown => "the server is shutting down".to_owned(),
             SessionEndReason::LeaderRedirect(redirect) => {
                 if let Some(leader) = &redirect.leader {
-                    let _ = self.learn_leader(leader);
+                    let _ = self.servers.learn_leader(leader);
                 }
                 "the server ended the session because it is not the leader".to_owned()
             }

@@ -1,20 +1,21 @@
 //! Calls that wait for events or for a domain time (B-7, B-9, B-11). Events of a subscription or
 //! clock with a dedicated reader bypass the session-wide readers.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::Engine;
 use crate::api::{CallId, CallResult, ClockId, Error, ErrorKind, Event, Next, Now, SubscriptionId};
 use crate::projection::DomainClock;
-use crate::time::Instant;
+use crate::time::{Instant, Wakeup};
 
 /// Sleeps recheck the time at this interval, because the system clock can jump.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A call waiting for an event or a domain time.
 #[derive(Debug)]
-pub(super) struct Reader {
-    pub(super) call: CallId,
+struct Reader {
+    call: CallId,
     target: WaitTarget,
 }
 
@@ -52,12 +53,60 @@ impl Sleep {
     }
 }
 
-impl Reader {
-    pub(super) fn due(&self) -> Option<Instant> {
-        match &self.target {
-            WaitTarget::Time(sleep) => sleep.due,
-            _ => None,
+/// The waiting calls.
+#[derive(Debug, Default)]
+pub(super) struct Readers {
+    /// Checked after every event, oldest first.
+    polled: VecDeque<Reader>,
+    /// Dedicated readers, which are checked only when their subscription changes.
+    parked: BTreeMap<(SubscriptionId, CallId), Reader>,
+    parked_calls: BTreeMap<CallId, SubscriptionId>,
+}
+
+impl Readers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.polled.is_empty() && self.parked.is_empty()
+    }
+
+    pub(super) fn timers(&self, wakeup: &mut Wakeup) {
+        for reader in &self.polled {
+            if let WaitTarget::Time(Sleep { due: Some(due), .. }) = reader.target {
+                wakeup.at(due);
+            }
         }
+    }
+
+    pub(super) fn take_calls(&mut self) -> impl Iterator<Item = CallId> {
+        let readers = std::mem::take(self);
+        let polled = readers.polled.into_iter().map(|reader| reader.call);
+        polled.chain(readers.parked_calls.into_keys())
+    }
+
+    /// Keeps a reader that is not ready yet.
+    fn keep(&mut self, reader: Reader) {
+        match reader.target {
+            WaitTarget::Position(id, _) => {
+                self.parked_calls.insert(reader.call, id);
+                self.parked.insert((id, reader.call), reader);
+            }
+            _ => self.polled.push_back(reader),
+        }
+    }
+
+    fn unpark(&mut self, id: SubscriptionId) {
+        let calls = (id, CallId(0))..=(id, CallId(u64::MAX));
+        while let Some((&(_, call), _)) = self.parked.range(calls.clone()).next() {
+            self.parked_calls.remove(&call);
+            self.polled.extend(self.parked.remove(&(id, call)));
+        }
+    }
+
+    fn remove(&mut self, call: CallId) -> Option<Reader> {
+        if let Some(id) = self.parked_calls.remove(&call) {
+            return self.parked.remove(&(id, call));
+        }
+        let index = self.polled.iter().position(|reader| reader.call == call)?;
+        self.polled.remove(index)
     }
 }
 
@@ -101,7 +150,9 @@ impl Engine {
 
     /// Adds a dedicated reader to a domain's clock. Returns `None` if it is not attached.
     pub fn add_clock_reader(&mut self, domain: &str) -> Option<ClockId> {
-        self.cancel_abandoned_detaches(domain);
+        self.with_commands(self.driven_at, |commands, cx| {
+            commands.cancel_abandoned_detaches(cx, domain)
+        });
         self.clocks.add_reader(domain)
     }
 
@@ -112,19 +163,13 @@ impl Engine {
     }
 
     pub(super) fn wait_for(&mut self, now: Now, call: CallId, target: WaitTarget) {
-        self.readers.push_back(Reader { call, target });
+        self.readers.polled.push_back(Reader { call, target });
         self.expedite_reconnect(now);
     }
 
     /// Stops a waiting reader. Returns whether it was found.
     pub(super) fn stop_reader(&mut self, call: CallId, kind: ErrorKind, reason: &str) -> bool {
-        let is_call = |reader: &Reader| reader.call == call;
-        let Some(reader) = self
-            .readers
-            .iter()
-            .position(is_call)
-            .and_then(|index| self.readers.remove(index))
-        else {
+        let Some(reader) = self.readers.remove(call) else {
             return false;
         };
         let problem = match reader.target {
@@ -138,8 +183,11 @@ impl Engine {
 
     /// Completes the readers that are ready, in call order. Returns whether there were any.
     pub(super) fn deliver(&mut self) -> bool {
-        let waiting = self.readers.len();
-        for mut reader in std::mem::take(&mut self.readers) {
+        while let Some(id) = self.subscriptions.pop_changed() {
+            self.readers.unpark(id);
+        }
+        let mut has_delivered = false;
+        for mut reader in std::mem::take(&mut self.readers.polled) {
             let result = match &mut reader.target {
                 WaitTarget::Event => self
                     .subscriptions
@@ -155,12 +203,13 @@ impl Engine {
                 }
                 WaitTarget::Time(sleep) => self.poll_sleep(sleep),
             };
+            has_delivered |= result.is_some();
             match result {
                 Some(result) => self.finish(reader.call, result),
-                None => self.readers.push_back(reader),
+                None => self.readers.keep(reader),
             }
         }
-        self.readers.len() < waiting
+        has_delivered
     }
 
     fn poll_sleep(&self, sleep: &mut Sleep) -> Option<Result<CallResult, Error>> {

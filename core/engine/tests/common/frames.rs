@@ -708,3 +708,15 @@ pub(crate) fn transaction_attach_redirect(uri: Option<&str>) -> ReplyBody {
         leader: uri.map(|uri| endpoints("leader", Some(uri))),
     }))
 }
+
+pub(crate) fn backup_summary() -> BackupArchiveSummary {
+    BackupArchiveSummary {
+        total_bytes: 9,
+        digest: Fingerprint { bytes: [7; 32] },
+        captured_at: 1,
+        retained_until: 2,
+        resources: BackupResources::Included,
+        users: Some(1),
+        domains: Vec::new(),
+    }
+}

@@ -33,6 +33,8 @@ pub(crate) struct ConnState {
     pub bound: Option<String>,
     /// In-flight requests that may bind a transaction.
     binding: BTreeSet<u64>,
+    /// Requests that release what has moved to another connection.
+    releases: BTreeSet<u64>,
     parts: BTreeMap<u64, Reassembler>,
     pub commands: usize,
 }
@@ -162,7 +164,14 @@ impl Invariants {
         }
     }
 
+    /// Returns whether the session has since moved to another connection.
+    pub(crate) fn is_replaced(&self, conn: ConnId) -> bool {
+        let mut later = self.conns.range(conn..).skip(1);
+        later.any(|(_, state)| state.has_received)
+    }
+
     fn record_request(&mut self, conn: ConnId, message: &ClientMessage) {
+        let is_replaced = self.is_replaced(conn);
         let conn_state = self.conns.get_mut(&conn).expect("sent on an opened one");
         assert!(
             conn_state.has_received,
@@ -248,7 +257,12 @@ impl Invariants {
                 conn_state.asked_clocks.insert(attach.domain.clone());
             }
             ClientRequest::UnsubscribeRequest(_) | ClientRequest::DetachDomainClockRequest(_) => {
-                conn_state.allows(message);
+                // The transaction of a replaced connection has moved or been given up.
+                if is_replaced {
+                    conn_state.releases.insert(id);
+                } else {
+                    conn_state.allows(message);
+                }
             }
             ClientRequest::OpenIngestorRequest(_) | ClientRequest::OpenEmitterRequest(_) => {
                 conn_state.allows(message);
@@ -477,9 +491,9 @@ impl Invariants {
     pub(crate) fn is_detaching(&self, domain: &str) -> bool {
         self.conns.values().any(|conn_state| {
             !conn_state.is_ended
-                && conn_state.flights.values().any(|flight| {
+                && conn_state.flights.iter().any(|(id, flight)| {
                     matches!(flight, ClientRequest::DetachDomainClockRequest(detach)
-                        if detach.domain == domain)
+                        if detach.domain == domain && !conn_state.releases.contains(id))
                 })
         })
     }

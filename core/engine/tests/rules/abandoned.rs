@@ -8,7 +8,7 @@ use crate::harness::Harness;
 fn give_up(harness: &mut Harness, call: CallId, execution: ExecutionId) {
     harness.stop(call, Stop::Deadline);
     harness.fails(call, ErrorKind::Deadline);
-    harness.abandon(execution);
+    harness.abandon_open(execution);
     harness.engine.release(execution);
 }
 
@@ -48,7 +48,7 @@ fn postponed_detach_yields_to_new_reader() {
 
         let (call, _, reference) = harness.execute("START;");
         let (detach, _) = harness.prepare("DETACH DOMAIN CLOCK;");
-        harness.abandon(detach);
+        harness.abandon_open(detach);
         if has_new_reader {
             harness.engine.add_clock_reader("d").unwrap();
         }

@@ -1,4 +1,4 @@
-//! Uploads, backups and restores: U-1 to U-5, A-1 to A-8, RP-2 to RP-5.
+//! Uploads, backups and restores: U-1 to U-5, A-1 to A-8, W-2 to W-5.
 
 use nervix_engine::{
     ArchiveEnd, ArchiveStep, Call, CallId, Cause, ConnId, Disposition, ErrorKind, ExecutionId,
@@ -7,12 +7,13 @@ use nervix_engine::{
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
-use crate::common::{MS, SEC};
+use crate::common::MS;
 use crate::harness::{Harness, ARCHIVE_TIMEOUT, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const UPLOAD: &str = "UPLOAD RESOURCE r VERSION '/data';";
 const BACKUP: &str = "BACKUP CLUSTER TO '/backup';";
 const RESTORE: &str = "RESTORE CLUSTER FROM '/backup';";
+const UNAVAILABLE: u32 = 14;
 
 impl Harness {
     fn step(&mut self) -> (ConnId, ArchiveStep) {
@@ -56,12 +57,17 @@ impl Harness {
     }
 }
 
-fn lost_transfer(fully_sent: bool, transferred_bytes: u64) -> ArchiveEnd {
+fn lost_transfer(fully_sent: bool) -> ArchiveEnd {
     ArchiveEnd::Lost {
         cause: Cause::Lost("reset".into()),
-        transferred_bytes,
         fully_sent,
     }
+}
+
+fn ended_with(code: u32, fully_sent: bool) -> ArchiveEnd {
+    let message = "server message".into();
+    let cause = Cause::Status { code, message };
+    ArchiveEnd::Lost { cause, fully_sent }
 }
 
 fn upload_reply(id: Option<u64>, disposition: UploadDisposition) -> ArchiveEnd {
@@ -95,22 +101,10 @@ fn to_leader() -> LeaderRedirect {
     }
 }
 
-fn summary() -> BackupArchiveSummary {
-    BackupArchiveSummary {
-        total_bytes: 9,
-        digest: Fingerprint { bytes: [7; 32] },
-        captured_at: 1,
-        retained_until: 2,
-        resources: BackupResources::Included,
-        users: Some(1),
-        domains: Vec::new(),
-    }
-}
-
 fn backup_completed(reference: &str) -> ReplyBody {
     match completed(reference) {
         ReplyBody::CommandOutcome(outcome) => ReplyBody::CommandOutcome(CommandOutcome {
-            backup: Some(summary()),
+            backup: Some(backup_summary()),
             ..outcome
         }),
         other => other,
@@ -172,7 +166,7 @@ fn upload_packs_then_sends() {
     assert_eq!(harness.forgotten, [execution]);
 }
 
-// rule: U-1, A-3, RP-2
+// rule: U-1, A-3, W-2
 #[test]
 fn local_failure_sends_nothing() {
     for query in [UPLOAD, BACKUP, RESTORE] {
@@ -202,7 +196,7 @@ fn lost_upload_is_retried() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(UPLOAD);
     let (step, first) = harness.step();
-    harness.ends(step, lost_transfer(true, 9));
+    harness.ends(step, lost_transfer(true));
     let (step, second) = harness.next_step();
     assert_eq!(first, second);
     // This refusal does not resolve the first attempt.
@@ -261,13 +255,13 @@ fn refused_upload_is_not_retried() {
     }
 }
 
-// rule: RP-1, RP-5
+// rule: W-1, W-5
 #[test]
 fn transaction_leaves_sent_restore_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.ready(RESTORE);
     let (step, _) = harness.step();
-    harness.ends(step, lost_transfer(true, 1));
+    harness.ends(step, lost_transfer(true));
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.begin(conn, "t");
@@ -277,7 +271,7 @@ fn transaction_leaves_sent_restore_uncertain() {
     }
 }
 
-// rule: U-4, A-5, RP-4
+// rule: U-4, A-5, W-4
 #[test]
 fn archives_follow_leader() {
     for query in [UPLOAD, BACKUP, RESTORE] {
@@ -336,13 +330,13 @@ fn backup_completes_after_download() {
     else {
         panic!("{action:?}")
     };
-    assert_eq!((&*fetched, expected), (&*reference, summary()));
+    assert_eq!((&*fetched, expected), (&*reference, backup_summary()));
     assert!(harness.is_waiting(call));
     harness.ends(step, ArchiveEnd::Done);
-    assert_eq!(harness.outcome(call).backup, Some(summary()));
+    assert_eq!(harness.outcome(call).backup, Some(backup_summary()));
     // The archive is not downloaded twice.
     let call = harness.call(Call::Execute(execution));
-    assert_eq!(harness.outcome(call).backup, Some(summary()));
+    assert_eq!(harness.outcome(call).backup, Some(backup_summary()));
     assert!(harness.steps.is_empty());
 }
 
@@ -366,7 +360,7 @@ fn download_retries_after_loss_or_read_failure() {
         message: "a disk".into(),
     });
     let (step, first) = harness.step();
-    harness.ends(step, lost_transfer(false, 4));
+    harness.ends(step, lost_transfer(false));
     let (step, second) = harness.next_step();
     assert_eq!(first, second);
     harness.ends(step, unread);
@@ -408,7 +402,7 @@ fn rerun_backup_only_downloads() {
     let call = harness.call(Call::Execute(execution));
     let (step, _) = harness.step();
     harness.ends(step, ArchiveEnd::Failed("the disk is full".into()));
-    harness.fails(call, ErrorKind::InvalidArgument);
+    harness.fails(call, ErrorKind::Transport);
     let call = harness.call(Call::Execute(execution));
     let (step, _) = harness.step();
     harness.ends(step, ArchiveEnd::Done);
@@ -417,7 +411,7 @@ fn rerun_backup_only_downloads() {
     harness.sends_nothing(conn);
 }
 
-// rule: RP-3, RP-4
+// rule: W-3, W-4
 #[test]
 fn restore_follows_disposition() {
     let (mut harness, _) = Harness::connected();
@@ -443,7 +437,7 @@ fn restore_follows_disposition() {
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
 
-// rule: RP-4, RP-5
+// rule: W-4, W-5
 #[test]
 fn refused_restore_is_uncertain_after_full_attempt() {
     for failure in RestoreUploadFailure::ALL {
@@ -451,7 +445,7 @@ fn refused_restore_is_uncertain_after_full_attempt() {
             let (mut harness, _) = Harness::connected();
             let (call, ..) = harness.ready(RESTORE);
             let (step, _) = harness.step();
-            harness.ends(step, lost_transfer(fully_sent, 4));
+            harness.ends(step, lost_transfer(fully_sent));
             let (step, _) = harness.next_step();
             harness.ends(step, restore_failed(*failure));
             if fully_sent {
@@ -463,7 +457,7 @@ fn refused_restore_is_uncertain_after_full_attempt() {
     }
 }
 
-// rule: RP-2, RP-5
+// rule: W-2, W-5
 #[test]
 fn changed_file_is_uncertain_after_full_attempt() {
     for (fully_sent, kind) in [
@@ -473,54 +467,107 @@ fn changed_file_is_uncertain_after_full_attempt() {
         let (mut harness, _) = Harness::connected();
         let (call, ..) = harness.ready(RESTORE);
         let (step, _) = harness.step();
-        harness.ends(step, lost_transfer(fully_sent, 4));
+        harness.ends(step, lost_transfer(fully_sent));
         let (step, _) = harness.next_step();
         harness.ends(step, ArchiveEnd::Failed("the archive changed".into()));
         harness.fails(call, kind);
     }
 }
 
-// rule: A-6, RP-5, D-4, T-9
+// rule: A-7, W-5, D-4, T-9
 #[test]
-fn progress_extends_retry_timeout() {
-    let (mut harness, _) = Harness::connected();
-    let (call, ..) = harness.ready(RESTORE);
-    for transferred_bytes in 1..9 {
-        let (step, _) = harness.next_step();
-        harness.pass(ARCHIVE_TIMEOUT);
-        harness.ends(step, lost_transfer(false, transferred_bytes));
-        assert!(harness.is_waiting(call), "the transfer made progress");
-    }
-    let started_at = harness.now;
-    while harness.is_waiting(call) {
-        let (step, _) = harness.next_step();
-        harness.ends(step, lost_transfer(false, 8));
-        assert!(harness.now < started_at + RETRY_TIMEOUT + 2 * SEC);
-        harness.pass(SEC);
-    }
-    harness.fails(call, ErrorKind::Uncertain);
-}
-
-// rule: T-6
-#[test]
-fn malformed_archive_is_not_resent() {
+fn archive_timeout_limits_retries() {
     for query in [UPLOAD, RESTORE] {
         let (mut harness, _) = Harness::connected();
+        let deadline = harness.now + ARCHIVE_TIMEOUT;
         let (call, ..) = harness.ready(query);
-        let (step, _) = harness.step();
-        harness.ends(
-            step,
-            ArchiveEnd::Lost {
-                cause: Cause::Status {
-                    code: 13,
-                    message: "no".into(),
-                },
-                transferred_bytes: 1,
-                fully_sent: false,
-            },
-        );
+        while harness.now < deadline {
+            assert!(harness.is_waiting(call));
+            let (step, _) = harness.next_step();
+            harness.pass(ARCHIVE_TIMEOUT / 4);
+            harness.ends(step, ended_with(UNAVAILABLE, true));
+        }
         harness.fails(call, ErrorKind::Uncertain);
-        harness.pass(RETRY_TIMEOUT);
-        assert!(harness.steps.is_empty());
     }
+}
+
+// rule: A-7, C-12
+#[test]
+fn archive_timeout_limits_backup() {
+    // It applies even if the retry timeout is longer, and whatever progress the server reports.
+    let mut harness = Harness::with_retry_timeout(2 * ARCHIVE_TIMEOUT);
+    let conn = harness.connect();
+    let (call, ..) = harness.ready(BACKUP);
+    let (id, _) = harness.command(conn);
+    for _ in 0..4 {
+        assert!(harness.is_waiting(call));
+        let progress = Input::Message {
+            conn,
+            dialect: Default::default(),
+            message: Box::new(Ok(reply_message(id, ReplyBody::RequestProgress))),
+        };
+        harness.engine.input(harness.time(), progress);
+        harness.quiet(conn, ARCHIVE_TIMEOUT / 4);
+    }
+    let error = harness.fails(call, ErrorKind::Uncertain);
+    assert!(error.message.contains("archive timeout"), "{error}");
+}
+
+// rule: T-6, W-5
+#[test]
+fn status_is_reported_at_once() {
+    let statuses = [
+        (3, "INVALID_ARGUMENT"),
+        (7, "PERMISSION_DENIED"),
+        (13, "INTERNAL"),
+    ];
+    for query in [UPLOAD, RESTORE] {
+        for (code, name) in statuses {
+            for (fully_sent, kind) in [(false, ErrorKind::Rejected), (true, ErrorKind::Uncertain)] {
+                let (mut harness, _) = Harness::connected();
+                let (call, ..) = harness.ready(query);
+                let (step, _) = harness.step();
+                harness.ends(step, ended_with(code, fully_sent));
+                let error = harness.fails(call, kind);
+                assert!(error.message.contains(name), "{error}");
+                harness.pass(RETRY_TIMEOUT);
+                assert!(harness.steps.is_empty());
+            }
+        }
+    }
+}
+
+// rule: W-5
+#[test]
+fn only_recorded_failure_settles_restore_in_doubt() {
+    for origin in [OutcomeOrigin::Executed, OutcomeOrigin::Recovered] {
+        let (mut harness, _) = Harness::connected();
+        let (call, _, reference) = harness.ready(RESTORE);
+        let (step, _) = harness.step();
+        harness.ends(step, lost_transfer(true));
+        let (step, _) = harness.next_step();
+        let failed = outcome(&reference, origin, CommandDisposition::RequestFailed, "no");
+        harness.ends(step, restored(Some(ARCHIVE_REQUEST_ID), failed));
+        match origin {
+            OutcomeOrigin::Executed => drop(harness.fails(call, ErrorKind::Uncertain)),
+            OutcomeOrigin::Recovered => {
+                assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+            }
+        }
+    }
+}
+
+// rule: A-5
+#[test]
+fn holders_that_name_each_other_are_not_followed_in_a_loop() {
+    let (mut harness, conn) = Harness::connected();
+    harness.backed_up(conn);
+    let elsewhere = ArchiveEnd::StoredElsewhere(endpoints("other", Some("http://b:2")));
+    let (step, _) = harness.step();
+    harness.ends(step, elsewhere.clone());
+    let (step, action) = harness.step();
+    assert!(matches!(action, ArchiveStep::Download { origin, .. } if origin.host == "b"));
+    harness.ends(step, elsewhere);
+    assert!(harness.steps.is_empty());
+    harness.next_step();
 }

@@ -495,7 +495,7 @@ fn statement_boundaries() {
     }
 }
 
-// rule: L-2, RP-4a
+// rule: L-2, W-4a
 #[test]
 fn list_domains_uses_dedicated_request() {
     {

@@ -1,6 +1,8 @@
 //! Connecting, redirects and connection loss: D-1 to D-6, T-2, T-5, T-6, T-8.
 
-use nervix_engine::{Call, CallResult, Cause, ClockEventKind, ErrorKind, EventKind, Role};
+use nervix_engine::{
+    Call, CallResult, Cause, ClockEventKind, Connection, ErrorKind, EventKind, Role, Stop,
+};
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
@@ -819,4 +821,43 @@ fn connection_log_is_bounded() {
     assert_eq!(harness.engine.counts().records_dropped, 44);
     let counts = harness.engine.counts();
     assert_eq!((counts.connections, counts.connections_lost), (2, 1));
+}
+
+// rule: D-1, S-7, K-5
+#[test]
+fn old_connection_releases_what_moved_to_the_leader() {
+    let (mut harness, old) = Harness::connected();
+    let stopped = clock(1, DomainClockObservedState::StoppedDomainClock);
+    harness.producer(old);
+    harness.subscription(old, "s", 1);
+    harness.follow(old, "d", stopped.clone());
+    let (new, ..) = harness.redirected(old, "http://b:2");
+    let (id, name) = harness.unsubscribe(old);
+    assert_eq!(name, "s");
+    harness.reply(old, id, rejected(RequestRejection::ServerBusy));
+    harness.pass(SEC);
+    assert_eq!(harness.unsubscribe(old).1, "s");
+    // The clock is read from the old connection until the new one has it.
+    harness.sends_nothing(old);
+    let (id, _) = harness.clock_attach(new);
+    harness.reply(new, id, clock_attached("d", stopped));
+    assert_eq!(harness.clock_detach(old).1, "d");
+    assert!(!harness.is_reset(old));
+}
+
+// rule: D-1
+#[test]
+fn unreachable_leader_is_no_outage() {
+    let (mut harness, conn) = Harness::connected();
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.command(conn);
+    let leader = endpoints("n", Some("http://b:2"));
+    harness.reply(conn, id, redirect(&reference, Some(leader)));
+    let (attempt, _) = harness.opened();
+    harness.close(attempt, Cause::Unreachable("refused".into()));
+    harness.stop(call, Stop::Deadline);
+    let error = harness.fails(call, ErrorKind::Deadline);
+    assert!(!error.message.contains("reachable"), "{error}");
+    harness.lose(conn);
+    assert_eq!(harness.engine.connection().0, Connection::Connecting);
 }

@@ -175,7 +175,10 @@ impl Harness {
 
     pub(crate) fn prepare(&mut self, query: &str) -> (ExecutionId, String) {
         let entropy = self.rng.entropy();
-        let (id, reference) = self.engine.prepare(self.time(), query, entropy);
+        let (id, reference) = self
+            .engine
+            .prepare(self.time(), query, entropy, Default::default())
+            .unwrap();
         self.pump();
         (id, reference.to_string())
     }
@@ -187,10 +190,7 @@ impl Harness {
     ) -> (ExecutionId, String) {
         let entropy = self.rng.entropy();
         let now = self.time();
-        let (id, reference) = self
-            .engine
-            .prepare_with(now, query, entropy, options)
-            .unwrap();
+        let (id, reference) = self.engine.prepare(now, query, entropy, options).unwrap();
         (id, reference.to_string())
     }
 
@@ -226,7 +226,12 @@ impl Harness {
 
     pub(crate) fn abandon(&mut self, begin: ExecutionId) {
         let entropy = self.rng.entropy();
-        self.engine.abandon(self.time(), begin, entropy);
+        self.engine.abandon_transaction(self.time(), begin, entropy);
+        self.pump();
+    }
+
+    pub(crate) fn abandon_open(&mut self, execution: ExecutionId) {
+        self.engine.abandon_open(self.time(), execution);
         self.pump();
     }
 

@@ -23,7 +23,7 @@ fn prepare(
     let entropy = [harness.watch.explicit_parts.len() as u8; 10];
     let (id, reference) = harness
         .engine
-        .prepare_with(now, query, entropy, options)
+        .prepare(now, query, entropy, options)
         .map_err(|error| error.kind)?;
     harness
         .watch
@@ -481,8 +481,8 @@ fn combined_statements_recover_outside_transaction() {
             let (_, command) = harness.command(conn);
             assert_eq!(command.expected_transaction_position, position);
         } else {
-            let outcome = harness.outcome(call);
-            assert!(outcome.decided_locally);
+            // It may have run in a transaction of the earlier session.
+            harness.fails(call, ErrorKind::Uncertain);
             harness.sends_nothing(conn);
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use nervix_engine::ConnId;
 use nervix_wire::types::*;
+use nervix_wire::Limits;
 
 use crate::clocks::Clock;
 use crate::common::frames::*;
@@ -35,6 +36,8 @@ pub(crate) struct Node {
     pub mute: bool,
     /// The node's view of the leader.
     pub view: Option<usize>,
+    /// What it announces to new connections, and requires of uploads and restores.
+    pub limits: Limits,
 }
 
 /// The record of an admitted command.
@@ -155,6 +158,7 @@ impl Cluster {
                     up: true,
                     mute: false,
                     view: Some(0),
+                    limits: Limits::default(),
                 })
                 .collect(),
             leader: Some(0),

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use nervix_engine::{
-    Call, CallId, CallResult, Decision, Delivery, Disposition, Error, ErrorKind, Event, EventKind,
-    ExecutionId, Outcome, Role, Stop, SubscriptionId,
+    Call, CallId, CallResult, Connection, Decision, Delivery, Disposition, Error, ErrorKind, Event,
+    EventKind, ExecutionId, Outcome, PrepareOptions, Role, Stop, SubscriptionId,
 };
 use nervix_wire::types::{TransactionState, TransactionStatus};
 use nervix_wire::CellRef;
 use nervix_wire::Part;
 
+use crate::archives::MAX_STEP;
 use crate::clocks::Known;
 use crate::common::SEC;
-use crate::world::World;
+use crate::world::{World, SMALL_FRAME_BYTES};
 
 const NAMES: [&str; 3] = ["s0", "s1", "s2"];
 
@@ -32,6 +33,11 @@ enum Kind {
     Begin,
     Commit,
     Revert,
+    Upload,
+    Backup,
+    Restore,
+    /// Prepared with the reference of this earlier command, as after a restart.
+    Recovery(usize),
 }
 
 struct Prepared {
@@ -46,6 +52,8 @@ struct Prepared {
     uncertain: bool,
     /// The transaction of this BEGIN was abandoned.
     abandoned: bool,
+    /// Its last call reported a definite failure.
+    had_no_effect: bool,
 }
 
 #[derive(Debug)]
@@ -180,6 +188,9 @@ impl World {
         let action = match action {
             Action::Connect => Call::Connect,
             Action::Execute(index) => {
+                if std::mem::take(&mut self.host.prepared[index].had_no_effect) {
+                    self.assert_no_effect(index);
+                }
                 let prepared = &mut self.host.prepared[index];
                 prepared.running += 1;
                 match &prepared.kind {
@@ -219,6 +230,12 @@ impl World {
     fn prepare(&mut self, kind: Kind) -> usize {
         let serial = self.host.prepared.len();
         let query = match &kind {
+            Kind::Command if self.rng.chance(20.0) => {
+                format!(
+                    "CREATE SCHEMA t{serial} (a I64);{}",
+                    " ".repeat(SMALL_FRAME_BYTES)
+                )
+            }
             Kind::Command => format!("CREATE SCHEMA t{serial} (a I64);"),
             Kind::Read => "SHOW CLUSTER STATUS;".into(),
             Kind::Create(name) => format!("CREATE SUBSCRIPTION {name} TO r;"),
@@ -230,19 +247,38 @@ impl World {
             Kind::Begin => "BEGIN;".into(),
             Kind::Commit => "COMMIT;".into(),
             Kind::Revert => "REVERT;".into(),
+            Kind::Upload => "UPLOAD RESOURCE r VERSION '/data';".into(),
+            Kind::Backup => "BACKUP CLUSTER TO '/backup';".into(),
+            Kind::Restore => "RESTORE CLUSTER FROM '/backup';".into(),
+            Kind::Recovery(original) => self.host.prepared[*original].query.clone(),
         };
+        let mut options = PrepareOptions::default();
+        if let Kind::Recovery(original) = kind {
+            let sent = self
+                .watch
+                .sent_command(&self.host.prepared[original].reference)
+                .unwrap();
+            options.reference = Some(sent.execution_reference.clone());
+            options.domain.clone_from(&sent.domain);
+        }
+        let is_recovery = options.reference.is_some();
         let entropy = self.rng.entropy();
-        let (id, reference) = self.engine.prepare(self.time(), &query, entropy);
+        let (id, reference) = self
+            .engine
+            .prepare(self.time(), &query, entropy, options)
+            .unwrap();
         self.pump();
         assert!(
-            self.host
-                .prepared
-                .iter()
-                .all(|prepared| prepared.reference != reference),
+            is_recovery
+                || self
+                    .host
+                    .prepared
+                    .iter()
+                    .all(|prepared| prepared.reference != reference),
             "a reference twice"
         );
         let is_moving = self.is_moving();
-        self.note(|| format!("prepared {serial}: {query} as {reference}"));
+        self.note(|| format!("prepared {serial}: {} as {reference}", query.trim()));
         self.host.prepared.push(Prepared {
             id,
             reference,
@@ -253,6 +289,7 @@ impl World {
             running: 0,
             uncertain: false,
             abandoned: false,
+            had_no_effect: false,
         });
         serial
     }
@@ -300,6 +337,15 @@ impl World {
         }
         if self.mix.clocks && self.rng.chance(30.0) {
             return self.follow();
+        }
+        if self.mix.archives && self.rng.chance(12.0) {
+            let kind = [Kind::Upload, Kind::Backup, Kind::Restore][self.rng.index(3)].clone();
+            let index = self.prepare(kind);
+            self.start(Action::Execute(index));
+            return;
+        }
+        if self.rng.chance(5.0) {
+            return self.recover();
         }
         if self.mix.transactions && self.rng.chance(4.0) {
             return self.abandon();
@@ -385,6 +431,101 @@ impl World {
         }
     }
 
+    /// Recovers the outcome of a command that completed outside a transaction, by its reference.
+    fn recover(&mut self) {
+        let original = self.host.prepared.iter().rposition(|prepared| {
+            let completed = |outcome: &Arc<Outcome>| {
+                outcome.disposition == Disposition::Completed && outcome.admission.is_none()
+            };
+            prepared.kind == Kind::Command && prepared.outcome.as_ref().is_some_and(completed)
+        });
+        if let Some(original) = original {
+            let index = self.prepare(Kind::Recovery(original));
+            self.start(Action::Execute(index));
+        }
+    }
+
+    pub(crate) fn is_running(&self, id: ExecutionId) -> bool {
+        let mut prepared = self.host.prepared.iter();
+        prepared.any(|prepared| prepared.id == id && prepared.running > 0)
+    }
+
+    /// Stops using the session, which is about to close by itself.
+    pub(crate) fn expect_shutdown(&mut self) {
+        self.host.shut_down = true;
+        self.host.connected = false;
+    }
+
+    /// Returns the time by which a call must have ended (D-4, A-7).
+    fn deadline(&self, call: &Waiting) -> u64 {
+        let Action::Execute(index) = call.action else {
+            return call.since + self.retry_timeout + SEC;
+        };
+        let prepared = &self.host.prepared[index];
+        let Some(prepared_at) = self.archives.prepared_at.get(&prepared.id) else {
+            return call.since + self.retry_timeout + SEC;
+        };
+        let download = match self.cluster.records.contains_key(&*prepared.reference) {
+            true => self.archive_timeout.min(self.retry_timeout),
+            false => 0,
+        };
+        call.since.max(*prepared_at) + self.archive_timeout + download + 2 * MAX_STEP
+    }
+
+    /// Checks that a definite failure means that the command had no effect, unless it is the
+    /// command's recorded outcome, and that no other failure claims so (E-3, W-5).
+    fn check_certainty(&mut self, index: usize, result: &Result<CallResult, Error>) {
+        let prepared = &self.host.prepared[index];
+        let (is_definite, message) = match result {
+            Ok(CallResult::Outcome(outcome)) => {
+                let is_recorded = outcome.message == format!("outcome of {}", prepared.reference);
+                if outcome.disposition == Disposition::Completed || is_recorded {
+                    return;
+                }
+                (true, &outcome.message)
+            }
+            Err(error) if error.message.contains("the backup completed") => {
+                assert!(!self.cluster.records[&*prepared.reference].failed());
+                assert_ne!(error.kind, ErrorKind::InvalidArgument, "{error:?}");
+                return;
+            }
+            Err(error) => match error.kind {
+                ErrorKind::Uncertain => (false, &error.message),
+                ErrorKind::Cancelled | ErrorKind::Deadline => {
+                    (error.message.contains("was not sent"), &error.message)
+                }
+                _ => (true, &error.message),
+            },
+            Ok(other) => panic!("an execute ends with {other:?}"),
+        };
+        if is_definite {
+            self.assert_no_effect(index);
+            self.counts.definite_failures += 1;
+            self.host.prepared[index].had_no_effect = self.host.prepared[index].running == 0;
+        } else {
+            let claims = [
+                "nothing changed",
+                "nothing happened",
+                "nothing was sent",
+                "no effect",
+            ];
+            assert!(
+                !claims.iter().any(|claim| message.contains(claim)),
+                "{message}"
+            );
+        }
+    }
+
+    fn assert_no_effect(&self, index: usize) {
+        let reference = &*self.host.prepared[index].reference;
+        let record = self.cluster.records.get(reference);
+        assert!(
+            record.is_none_or(|record| record.failed())
+                && !self.archives.records.contains_key(reference),
+            "{reference} had an effect, but was reported as failed"
+        );
+    }
+
     /// Performs a random action on a dedicated reader.
     fn read_alone(&mut self) {
         let name = NAMES[self.rng.index(3)];
@@ -448,7 +589,7 @@ impl World {
             begin.abandoned = true;
             let (id, entropy) = (begin.id, self.rng.entropy());
             self.note(|| format!("abandoned {index}"));
-            self.engine.abandon(self.time(), id, entropy);
+            self.engine.abandon_transaction(self.time(), id, entropy);
             self.pump();
         }
     }
@@ -537,12 +678,15 @@ impl World {
             .unwrap_or_else(|| panic!("{call:?} answered twice, or never made"));
         if let Err(error) = &result {
             assert!(!error.message.is_empty() && !error.message.contains('\n'));
+            let is_online = self.engine.connection().0 == Connection::Online;
+            let claims_outage = error.message.contains("no server is reachable");
+            assert!(!(is_online && claims_outage), "online, yet {error:?}");
         }
         if !pending_call.action.is_endless() {
-            let elapsed = self.now - pending_call.since;
+            let deadline = self.deadline(&pending_call);
             assert!(
-                elapsed <= self.retry_timeout + SEC,
-                "{pending_call:?} took {elapsed} ns (D-4)"
+                self.now <= deadline,
+                "{pending_call:?} outlasted {deadline} (D-4)"
             );
         }
         if let Some(reason) = pending_call.stopped {
@@ -560,6 +704,16 @@ impl World {
             }
             (Action::Execute(index), result) => {
                 self.host.prepared[index].running -= 1;
+                if matches!(self.host.prepared[index].kind, Kind::Commit | Kind::Revert) {
+                    match &result {
+                        Ok(CallResult::Outcome(outcome)) => {
+                            self.adopt(index, outcome.reference.as_deref())
+                        }
+                        Err(error) => self.adopt(index, error.reference.as_deref()),
+                        Ok(_) => {}
+                    }
+                }
+                self.check_certainty(index, &result);
                 match result {
                     Ok(CallResult::Outcome(outcome)) => self.outcome(index, outcome),
                     Err(error) => self.failure(index, error, pending_call.stopped.is_some()),
@@ -690,9 +844,6 @@ impl World {
     }
 
     fn outcome(&mut self, index: usize, outcome: Arc<Outcome>) {
-        if matches!(self.host.prepared[index].kind, Kind::Commit | Kind::Revert) {
-            self.adopt(index, outcome.reference.as_deref());
-        }
         let prepared = &mut self.host.prepared[index];
         let first = prepared.outcome.is_none();
         if let Some(before) = &prepared.outcome {
@@ -714,6 +865,19 @@ impl World {
             Kind::Command | Kind::Begin | Kind::Commit | Kind::Revert => {
                 self.command_outcome(index, &outcome, first);
             }
+            Kind::Backup => {
+                self.command_outcome(index, &outcome, first);
+                let completed = outcome.disposition == Disposition::Completed;
+                assert_eq!(completed, self.archives.saved.contains(&reference), "(A-1)");
+            }
+            Kind::Upload | Kind::Restore => {
+                let completed = outcome.disposition == Disposition::Completed;
+                assert_eq!(
+                    completed,
+                    self.archives.records.get(&reference) == Some(&true)
+                );
+            }
+            Kind::Recovery(_) => assert_eq!(outcome.disposition, Disposition::Completed, "(E-3)"),
             Kind::AttachClock(domain) => {
                 let is_uncertain = self.host.prepared[index].uncertain;
                 let follows = self.engine.domain_clock(&domain).is_some();
@@ -791,9 +955,6 @@ impl World {
     }
 
     fn failure(&mut self, index: usize, error: Error, stopped: bool) {
-        if matches!(self.host.prepared[index].kind, Kind::Commit | Kind::Revert) {
-            self.adopt(index, error.reference.as_deref());
-        }
         let prepared = &mut self.host.prepared[index];
         assert_eq!(
             error.reference.as_deref(),
@@ -809,9 +970,14 @@ impl World {
         }
         let is_sent = self.watch.sent_command(&prepared.reference).is_some();
         match &prepared.kind {
+            // Their errors are checked against the cluster's records.
+            Kind::Upload | Kind::Backup | Kind::Restore => {}
             // The other of the two may have ended the transaction.
             Kind::Commit | Kind::Revert if error.kind == ErrorKind::InvalidArgument => {
                 assert!(!is_sent, "{error:?}");
+            }
+            Kind::Command if error.kind == ErrorKind::InvalidArgument => {
+                assert!(prepared.query.len() > SMALL_FRAME_BYTES, "{error:?}");
             }
             Kind::Command | Kind::Read | Kind::Begin | Kind::Commit | Kind::Revert if is_sent => {
                 assert_eq!(error.kind, ErrorKind::Uncertain, "{error:?} (D-4)");
@@ -1004,7 +1170,8 @@ impl World {
 
     /// Checks, after faults stop, that all work completes and all resources are restored.
     pub(crate) fn settle(&mut self) {
-        let time_limit = 2 * self.request_timeout + self.retry_timeout + 15 * SEC;
+        let time_limit =
+            2 * self.request_timeout + self.retry_timeout.max(2 * self.archive_timeout) + 15 * SEC;
         if !self.host.connected {
             // A failed connect leaves no session to check.
             self.until(self.now + time_limit);
@@ -1027,6 +1194,17 @@ impl World {
             self.revert();
         }
         self.read_for(time_limit + 120 * SEC);
+        // Endpoints keep the connections open that the session has left.
+        for (conn, session) in &self.cluster.sessions {
+            let is_live = |stream: &usize| !self.cluster.streams[*stream].ended;
+            let holds_any = session.subs.values().any(is_live) || !session.clocks.is_empty();
+            assert!(
+                !(holds_any && self.watch.is_replaced(*conn)),
+                "{conn:?} holds what the client has forgotten: {:?} {:?}",
+                session.subs,
+                session.clocks
+            );
+        }
         if self.mix.endpoints {
             self.settle_endpoints();
         }

@@ -14,6 +14,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod archives;
 mod clocks;
 mod cluster;
 mod endpoints;
@@ -60,6 +61,7 @@ fn run(seed: u64, verbose: bool) -> Option<Stats> {
 // rule: R-1, T-6, T-8, B-1, B-7, SM-1, SM-2, SM-3, SM-4, SM-5
 // rule: K-1, K-2, K-3, K-5, B-9, B-11, P-1, P-2, P-4, P-5, P-6, P-7, P-8, B-14
 // rule: EC-1, EC-2, EC-3, EC-4, EC-5, EC-6, B-15, B-16
+// rule: U-4, U-5, A-1, A-5, A-6, A-7, W-4, W-5, F-10, T-9
 // rule
 #[test]
 fn converges_after_faults() {

@@ -108,11 +108,10 @@ impl Cluster {
         }
     }
 
-    /// Expires the transactions that no session holds.
+    /// Expires the transactions that no session of this client holds.
     pub(crate) fn expire_transactions(&mut self) {
         let orphans = self.transactions.values();
-        let orphans = orphans
-            .filter(|transaction| transaction.is_open() && transaction.holder == Holder::Unbound);
+        let orphans = orphans.filter(|transaction| transaction.is_open() && !transaction.is_held());
         let orphans: Vec<String> = orphans.map(|transaction| transaction.id.clone()).collect();
         for id in orphans {
             self.finish(&id, TransactionState::TransactionExpired);
@@ -315,6 +314,7 @@ impl Cluster {
             }
             if let ReplyBody::CommandOutcome(outcome) = &mut body {
                 outcome.transaction = self.bound_transaction(conn).map(Transaction::status);
+                outcome.backup = (verb == "BACKUP" && !is_refused && !fails).then(backup_summary);
             }
             let effects = u32::from(!is_refused);
             self.record(command, body, effects, now + duration);

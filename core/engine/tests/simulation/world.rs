@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use nervix_engine::{Cause, Config, ConnId, Engine, Input, Instant, Limits, Now, Origin, Output};
 use nervix_wire::types::*;
-use nervix_wire::{decode_client, decode_server, encode_server_reply_parts, Frame};
+use nervix_wire::{decode_client, decode_server, encode_server_reply_parts, Dialect, Frame};
 
+use crate::archives::Archives;
 use crate::cluster::{uri, Cluster, FaultRates, Session};
 use crate::common::frames::*;
-use crate::common::invariants::Invariants;
+use crate::common::invariants::{verb, Invariants};
 use crate::common::{Rng, EPOCH, MS, SEC};
 use crate::host::Host;
 use crate::workers::Workers;
+
+/// A frame limit that some commands exceed.
+pub(crate) const SMALL_FRAME_BYTES: usize = 8 << 10;
 
 /// Lines of a trace that are kept.
 const KEPT_LINES: usize = 3000;
@@ -29,6 +33,8 @@ pub(crate) struct Stats {
     pub recovered: u64,
     pub uncertain: u64,
     pub stopped: u64,
+    pub transfers: u64,
+    pub definite_failures: u64,
     pub events: u64,
     pub interruptions: u64,
     pub overflows: u64,
@@ -64,6 +70,8 @@ impl Stats {
         self.recovered += other.recovered;
         self.uncertain += other.uncertain;
         self.stopped += other.stopped;
+        self.transfers += other.transfers;
+        self.definite_failures += other.definite_failures;
         self.events += other.events;
         self.interruptions += other.interruptions;
         self.overflows += other.overflows;
@@ -92,6 +100,7 @@ impl Stats {
 /// The features that a run uses besides commands and subscriptions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mix {
+    pub archives: bool,
     pub clocks: bool,
     pub endpoints: bool,
     pub transactions: bool,
@@ -110,6 +119,8 @@ pub(crate) enum SimEvent {
     Closed(ConnId, Cause),
     /// A batch of a producer has its outcome.
     Outcome(ConnId, u64, u64, Box<ReplyBody>),
+    /// An archive step finishes.
+    Archived(ConnId),
     Clocks,
     Endpoints,
     Transactions,
@@ -121,6 +132,8 @@ pub(crate) enum SimEvent {
 
 struct Link {
     node: usize,
+    /// What the node announced when the connection opened.
+    dialect: Dialect,
     /// Frames toward the engine arrive no earlier than this, so that they stay in order.
     to_engine: u64,
     to_node: u64,
@@ -148,6 +161,7 @@ pub(crate) struct World {
     links: BTreeMap<ConnId, Link>,
     pub host: Host,
     pub workers: Workers,
+    pub archives: Archives,
     pub mix: Mix,
     /// When each request was sent, counted over all of them.
     pub order: HashMap<(ConnId, u64), u64>,
@@ -160,6 +174,7 @@ pub(crate) struct World {
     wake_at: Option<u64>,
     pub request_timeout: u64,
     pub retry_timeout: u64,
+    pub archive_timeout: u64,
     /// How often a connection is cut at all, in percent.
     cuts: f64,
     pub counts: Stats,
@@ -175,6 +190,7 @@ impl World {
         }
         let request_timeout = rng.within(SEC, 12 * SEC);
         let retry_timeout = rng.within(3 * SEC, 60 * SEC);
+        let archive_timeout = rng.within(4 * SEC, 30 * SEC);
         let config = Config {
             seeds: seeds
                 .iter()
@@ -183,7 +199,7 @@ impl World {
             domain: Some("d0".into()),
             request_timeout: Duration::from_nanos(request_timeout),
             retry_timeout: Duration::from_nanos(retry_timeout),
-            archive_timeout: Duration::from_nanos(retry_timeout),
+            archive_timeout: Duration::from_nanos(archive_timeout),
             seed: rng.word(),
         };
         // Room for some 50 events of a subscription.
@@ -195,6 +211,7 @@ impl World {
         let is_fault_heavy = rng.chance(80.0);
         let scale = if is_fault_heavy { 1.0 } else { 0.1 };
         let mix = Mix {
+            archives: rng.chance(50.0),
             clocks: rng.chance(60.0),
             endpoints: rng.chance(60.0),
             transactions: rng.chance(60.0),
@@ -222,6 +239,7 @@ impl World {
             links: BTreeMap::new(),
             host: Host::default(),
             workers: Workers::default(),
+            archives: Archives::default(),
             mix,
             order: HashMap::new(),
             sent: 0,
@@ -230,6 +248,7 @@ impl World {
             wake_at: None,
             request_timeout,
             retry_timeout,
+            archive_timeout,
             counts: Stats::default(),
         }
     }
@@ -276,10 +295,19 @@ impl World {
         for node in &mut self.cluster.nodes {
             (node.up, node.mute) = (true, false);
         }
+        for node in &mut self.cluster.nodes {
+            node.limits.frame = node.limits.frame.max(2 * SMALL_FRAME_BYTES);
+        }
         let leader = self.rng.index(self.cluster.nodes.len());
         self.elect(Some(leader), true);
         for link in self.links.values_mut() {
             (link.cut_to_engine, link.cut_to_node) = (None, None);
+        }
+        // A connection keeps its limits, so the large commands need a new one.
+        let is_limited = |link: &Link| link.dialect.limits.frame == SMALL_FRAME_BYTES;
+        let limited = self.links.iter().filter(|(_, link)| is_limited(link));
+        for conn in limited.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            self.cut(conn);
         }
         self.settle();
         self.counts.simulated_seconds = self.now / SEC;
@@ -342,6 +370,7 @@ impl World {
             SimEvent::Outcome(conn, wire, id, body) => {
                 self.outcome_of_batch(conn, wire, id, *body);
             }
+            SimEvent::Archived(conn) => self.end_step(conn),
             SimEvent::Clocks => self.move_clocks(),
             SimEvent::Endpoints => self.move_endpoints(),
             SimEvent::Transactions => {
@@ -426,7 +455,17 @@ impl World {
                     }
                 }
                 Output::Done { call, result } => self.done(call, result),
-                output => panic!("no command has an archive: {output:?}"),
+                Output::Archive {
+                    conn,
+                    execution,
+                    dialect,
+                    step,
+                    ..
+                } => {
+                    self.begin_step(conn, execution, step, dialect.limits);
+                }
+                Output::AbortArchive { conn } => self.abort_step(conn),
+                Output::Forget { .. } => {}
             }
         }
         let Some(wake) = self.next_wakeup() else {
@@ -455,6 +494,10 @@ impl World {
         self.note(|| format!("{conn:?} open {origin}"));
         let mut link = Link {
             node,
+            dialect: Dialect {
+                limits: self.cluster.nodes[node].limits,
+                ..Dialect::default()
+            },
             to_engine: self.now,
             to_node: self.now,
             cut_to_engine: None,
@@ -541,11 +584,11 @@ impl World {
             *left -= 1;
         }
         self.counts.frames_to_engine += 1;
+        let message = decode_server(&Frame::copy_from(frame));
         let input = Input::Frame {
             conn,
-            frame: Frame::copy_from(frame),
+            frame: Frame::copy_from(frame).in_dialect(self.links[&conn].dialect),
         };
-        let message = decode_server(&Frame::copy_from(frame));
         let finished = self.links[&conn].finished;
         self.note(|| match &message {
             Ok(ServerMessage {
@@ -706,7 +749,10 @@ impl World {
         if session.serving.remove(&id) != Some(false) {
             return;
         }
-        let Some(body) = body.filter(|_| !self.rng.chance(self.odds.silent)) else {
+        // No request timeout covers a backup, so a server that answers probes must answer it too.
+        let is_backup = matches!(self.watch.conns[&conn].flights.get(&id),
+            Some(ClientRequest::CommandRequest(command)) if verb(&command.query) == "BACKUP");
+        let Some(body) = body.filter(|_| is_backup || !self.rng.chance(self.odds.silent)) else {
             self.note(|| format!("{conn:?} drops the reply to {id}"));
             return;
         };
@@ -902,7 +948,7 @@ impl World {
             .filter(|(_, session)| session.node == node)
             .map(|(conn, _)| *conn)
             .collect();
-        match self.rng.within(0, 13) {
+        match self.rng.within(0, 15) {
             0 | 1 => {
                 let leader = self.rng.index(nodes);
                 self.elect(Some(leader), false);
@@ -957,6 +1003,10 @@ impl World {
                 self.put(conn, notice("look out"));
                 let stray = self.rng.within(1, 1_000_000) + (1 << 40);
                 self.put(conn, reply(stray, suggestions(&["unsolicited"])));
+            }
+            12 | 13 => {
+                let limits = &mut self.cluster.nodes[node].limits;
+                limits.frame = [SMALL_FRAME_BYTES, 1 << 20, 4 << 20][self.rng.index(3)];
             }
             _ => {
                 if let Some(conn) = conns.first() {

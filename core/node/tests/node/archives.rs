@@ -473,7 +473,7 @@ fn steps(report: &RestoreReport) -> Vec<(RestoreStepKind, RestoreStepOutcome)> {
     steps.map(|step| (step.kind, step.outcome)).collect()
 }
 
-// rule: RP-1, RP-3, RP-4
+// rule: W-1, W-3, W-4
 async fn restore_resumes_generation(protocol: ProtocolVersion) {
     let from = with_content(protocol, &[]).await;
     from.execute(Some("d"), &["STOP;", "START;"]).await;
@@ -524,7 +524,7 @@ async fn restore_resumes_generation(protocol: ProtocolVersion) {
     assert_eq!(description[1], "latest: 1");
 }
 
-// rule: RP-2, RP-4, RP-5
+// rule: W-2, W-4, W-5
 async fn restore_is_recovered_at_start(protocol: ProtocolVersion) {
     let node = with_content(protocol, &[]).await;
     let address = node.address(0);
@@ -558,7 +558,7 @@ async fn restore_is_recovered_at_start(protocol: ProtocolVersion) {
     assert!(conflict, "{other:?}");
 }
 
-// rule: RP-1, RP-4
+// rule: W-1, W-4
 async fn invalid_restore_changes_nothing(protocol: ProtocolVersion) {
     let node = with_content(protocol, &[]).await;
     let address = node.address(0);
@@ -619,7 +619,7 @@ async fn invalid_restore_changes_nothing(protocol: ProtocolVersion) {
     assert_eq!(status, 400);
 }
 
-// rule: RP-4
+// rule: W-4
 async fn failed_restore_keeps_only_applied_steps(protocol: ProtocolVersion) {
     let node = with_content(protocol, &[]).await;
     let address = node.address(0);
@@ -662,7 +662,7 @@ async fn failed_restore_keeps_only_applied_steps(protocol: ProtocolVersion) {
     assert_eq!(node.describe("e", "DOMAIN").await[1], "status: stopped");
 }
 
-// rule: RP-4
+// rule: W-4
 async fn restore_handles_existing_users(protocol: ProtocolVersion) {
     let accounts = json!({"default": "a", "ann": "b"});
     // default:a
@@ -697,7 +697,7 @@ async fn restore_handles_existing_users(protocol: ProtocolVersion) {
         .is_ok());
 }
 
-// rule: RP-3, RP-4, RP-5
+// rule: W-3, W-4, W-5
 async fn injected_restore_faults(protocol: ProtocolVersion) {
     let node = with_content(protocol, &[]).await;
     let address = node.address(0);

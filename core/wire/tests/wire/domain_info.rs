@@ -12,7 +12,7 @@ fn only_domain(bytes: &[u8]) -> usize {
     follow(bytes, vector + 4)
 }
 
-// rule: F-1, F-4, RP-4a
+// rule: F-1, F-4, W-4a
 #[test]
 fn domain_requires_start_version_and_status() {
     let domain = DomainInfo {

@@ -3,6 +3,7 @@
 //! A command's effect is determined only by its own outcome, never by the transaction's state
 //! (X-3).
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use nervix_wire::types::{
@@ -12,20 +13,17 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::{describe_rejection, Engine, Run};
-use crate::api::{
-    CallId, Cause, ConnId, Disposition, Error, ErrorKind, ExecutionId, Now, Outcome,
-    TransactionBinding,
-};
+use super::execution::{Attempts, Execution, Failure};
+use super::outcomes::local;
+use super::queue::Run;
+use super::{CommandContext, Commands, ConnectionChange, TRANSACTION_CLEANUP_CALL};
+use crate::api::{ConnId, Disposition, ErrorKind, ExecutionId, Outcome, TransactionBinding};
+use crate::engine::{describe_rejection, is_busy};
 use crate::exchange::PendingRequest;
-use crate::execution::{local, Execution};
 use crate::reference::uuid_v7;
 use crate::servers::{Backoff, RETRY_BACKOFF};
 use crate::statement::{is_one_statement, route, Route, TransactionEffect};
 use crate::time::Instant;
-
-/// The call id of commands that end an abandoned transaction.
-pub(super) const TRANSACTION_CLEANUP_CALL: CallId = CallId(u64::MAX);
 
 /// Attempts to revert an abandoned transaction. A REVERT can fail because its position is stale.
 const MAX_REVERTS: u8 = 3;
@@ -33,7 +31,7 @@ const MAX_REVERTS: u8 = 3;
 /// A transaction that this session began.
 #[derive(Debug)]
 pub(super) struct ActiveTransaction {
-    pub(super) id: Arc<str>,
+    id: Arc<str>,
     /// The domain of all commands in the transaction (L-3).
     domain: String,
     /// Its BEGIN was recovered, so other recovered commands may belong to it.
@@ -44,7 +42,9 @@ pub(super) struct ActiveTransaction {
     accepted_operations: u64,
     /// The preview from the latest append, or from an inspection at this position (X-4).
     preview: Option<TransactionPreviewIdentity>,
-    pub(super) binding: Binding,
+    /// The references of the commands sent in it.
+    references: HashSet<Arc<str>>,
+    binding: Binding,
     /// The final status, once reported.
     final_status: Option<TransactionStatus>,
     taken_over: bool,
@@ -61,7 +61,7 @@ pub(super) struct ActiveTransaction {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Binding {
+enum Binding {
     Bound(ConnId),
     /// To be reattached at `due`.
     Detached {
@@ -89,49 +89,46 @@ impl ActiveTransaction {
     }
 }
 
-impl Engine {
-    /// Abandons the transaction that `begin` started or may have started. Before any other command
-    /// runs, an uncertain COMMIT is resolved or the open transaction is reverted.
-    pub fn abandon(&mut self, now: Now, begin: ExecutionId, entropy: [u8; 10]) {
+impl Commands {
+    /// Abandons the transaction that `begin` started or may have started.
+    pub(crate) fn abandon_transaction(
+        &mut self,
+        cx: &mut CommandContext<'_>,
+        begin: ExecutionId,
+        entropy: [u8; 10],
+    ) {
         let transaction_id = self.transaction_begun_by(begin);
-        let Some(entry) = self.executions.get_mut(&begin) else {
+        let Some(execution) = self.executions.get_mut(&begin) else {
             return;
         };
-        match route(&entry.query, false) {
-            Route::Command(TransactionEffect::Begin) => {}
-            Route::Subscribe { .. } | Route::AttachClock | Route::DetachClock => {
-                self.abandoned_opens.insert(begin);
-                return self.drive(now);
-            }
-            _ => return,
+        if route(&execution.query, false) != Route::Command(TransactionEffect::Begin) {
+            return;
         }
-        entry.abandoned = Some(entropy);
-        if entry.outcome.is_some() {
+        execution.abandoned = Some(entropy);
+        if execution.outcome.is_some() {
             let active = self.transaction.as_mut();
             if let Some(active) =
                 active.filter(|active| Some(&active.id) == transaction_id.as_ref())
             {
                 active.abandoned = Some(entropy);
             }
-        } else if !entry.may_have_happened() {
+        } else if execution.attempts == Attempts::Unsent {
             let message = "nothing was sent, as the transaction was abandoned before it began";
-            self.settle(begin, local(Disposition::Failed, message));
-        } else if !entry.malformed && !self.abandoned_begins.contains(&begin) {
+            self.fail(cx, begin, Failure::local(message));
+        } else if !execution.malformed && !self.abandoned_begins.contains(&begin) {
             self.abandoned_begins.push_back(begin);
             if let Some(active) = self.transaction.as_mut().filter(|active| active.inferred) {
                 active.abandoned = Some(entropy);
             }
         }
-        self.drive(now);
     }
 
     /// Returns the state of the transaction that `begin` started.
-    pub fn transaction_binding(&self, begin: ExecutionId) -> TransactionBinding {
+    pub(crate) fn transaction_binding(&self, begin: ExecutionId) -> TransactionBinding {
         let transaction_id = self.transaction_begun_by(begin);
         match &self.transaction {
             Some(active) if Some(&active.id) == transaction_id.as_ref() => match active.binding {
                 Binding::Lost(_) => TransactionBinding::Lost,
-                _ if self.closed.is_some() => TransactionBinding::Lost,
                 _ => TransactionBinding::Bound,
             },
             _ => TransactionBinding::Unbound,
@@ -139,49 +136,49 @@ impl Engine {
     }
 
     fn transaction_begun_by(&self, begin: ExecutionId) -> Option<Arc<str>> {
-        let entry = self.executions.get(&begin)?;
-        let outcome = entry.outcome.as_ref()?;
-        let has_begun = entry.route == Some(Route::Command(TransactionEffect::Begin))
+        let execution = self.executions.get(&begin)?;
+        let outcome = execution.outcome.as_ref()?;
+        let has_begun = execution.route == Some(Route::Command(TransactionEffect::Begin))
             && outcome.disposition == Disposition::Completed;
         let status = outcome.transaction.as_ref().filter(|_| has_begun)?;
         Some(Arc::from(status.transaction_id.as_str()))
     }
 
     /// Returns the active transaction's domain, unless it was abandoned.
-    pub(super) fn transaction_domain(&self) -> Option<&str> {
+    pub(crate) fn transaction_domain(&self) -> Option<&str> {
         let active = self.transaction.as_ref()?;
         active.abandoned.is_none().then_some(active.domain.as_str())
     }
 
     /// Queues the cleanup of an abandoned transaction ahead of unsent commands.
-    pub(super) fn end_abandoned(&mut self, now: Now) {
-        if self
-            .runs
-            .iter()
-            .any(|run| run.call == TRANSACTION_CLEANUP_CALL)
-        {
+    pub(super) fn end_abandoned(&mut self, cx: &mut CommandContext<'_>) {
+        if self.queue.contains_call(TRANSACTION_CLEANUP_CALL) {
             return;
         }
-        if std::mem::take(&mut self.cleanup_failed) {
-            self.leave_to_expire(now);
+        let id = match std::mem::take(&mut self.cleanup_failed) {
+            true => {
+                self.leave_to_expire(cx);
+                None
+            }
+            false => self.next_cleanup_command(cx),
+        };
+        // An exchange that is being dropped still has its requests in flight.
+        if cx.change.is_some() {
+            return;
         }
-        if let Some(execution) = self
-            .next_cleanup_command(now)
-            .or_else(|| self.next_abandoned_begin())
-        {
+        if let Some(id) = id.or_else(|| self.next_abandoned_begin(cx)) {
             // Do not overtake commands that are in flight or settled.
-            let before = |run: &&Run| {
-                let entry = self.executions.get(&run.execution);
-                entry.is_some_and(|entry| entry.in_flight.is_some() || entry.outcome.is_some())
+            let is_unsent = |run: &Run| {
+                !self.in_flight.contains_key(&run.execution)
+                    && self.outcome(run.execution).is_none()
             };
-            let index = self.runs.iter().take_while(before).count();
-            self.runs
-                .insert(index, self.run(now, TRANSACTION_CLEANUP_CALL, execution));
+            let run = self.new_run(cx, TRANSACTION_CLEANUP_CALL, id);
+            self.queue.insert_before(self.queue.find(is_unsent), run);
         }
     }
 
     /// Returns the command that ends an abandoned transaction or recovers its outcome.
-    fn next_cleanup_command(&mut self, now: Now) -> Option<ExecutionId> {
+    fn next_cleanup_command(&mut self, cx: &mut CommandContext<'_>) -> Option<ExecutionId> {
         let active = self.transaction.as_mut()?;
         let mut entropy = active.abandoned?;
         if matches!(active.binding, Binding::Lost(_)) {
@@ -194,14 +191,14 @@ impl Engine {
                 active.revert_attempts = active.revert_attempts.saturating_add(1);
                 // Each REVERT needs a distinct reference.
                 entropy[0] = entropy[0].wrapping_add(active.revert_attempts);
-                let reference = Arc::from(uuid_v7(now.unix_millis, entropy));
+                let reference = Arc::from(uuid_v7(cx.unix_millis, entropy));
                 Execution {
                     required_transaction: Some(Arc::clone(&active.id)),
                     ..Execution::new("REVERT;", Some(active.domain.clone()), reference)
                 }
             }
             None => {
-                self.leave_to_expire(now);
+                self.leave_to_expire(cx);
                 return None;
             }
         };
@@ -212,41 +209,46 @@ impl Engine {
     }
 
     /// Returns the next abandoned BEGIN with an unknown outcome, if no transaction is active.
-    fn next_abandoned_begin(&mut self) -> Option<ExecutionId> {
+    fn next_abandoned_begin(&mut self, cx: &mut CommandContext<'_>) -> Option<ExecutionId> {
         while let (None, Some(begin)) = (&self.transaction, self.abandoned_begins.front().copied())
         {
-            let entry = self.executions.get(&begin);
-            if entry.is_some_and(|entry| entry.outcome.is_none() && !entry.malformed) {
+            let execution = self.executions.get(&begin);
+            if execution
+                .is_some_and(|execution| execution.outcome.is_none() && !execution.malformed)
+            {
                 return Some(begin);
             }
             self.abandoned_begins.pop_front();
-            self.forget_if_released(begin);
+            self.forget_if_released(cx, begin);
         }
         None
     }
 
     /// Gives up on ending an abandoned transaction, and drops its exchange so that later commands
     /// cannot join it.
-    fn leave_to_expire(&mut self, now: Now) {
+    fn leave_to_expire(&mut self, cx: &mut CommandContext<'_>) {
         match &self.transaction {
             // Retry the BEGIN after the active transaction ends.
             Some(active) if active.abandoned.is_none() => return,
             Some(_) => self.transaction = None,
             None => {
                 if let Some(begin) = self.abandoned_begins.pop_front() {
-                    self.forget_if_released(begin);
+                    self.forget_if_released(cx, begin);
                 }
             }
         }
-        if let Some(conn) = self.current {
-            let cause = Cause::Lost("an abandoned transaction could not be ended".to_owned());
-            self.on_exchange_lost(now, conn, cause, true);
-        }
+        let reason = "an abandoned transaction could not be ended";
+        cx.change = cx.current.map(|conn| ConnectionChange::Drop(conn, reason));
     }
 
     /// Handles a COMMIT or REVERT while an earlier one has an unknown outcome: the same statement
     /// becomes a retry (E-3) and the opposite one fails. Returns whether either happened.
-    pub(super) fn reconcile_pending_end(&mut self, execution: ExecutionId, query: &str) -> bool {
+    pub(super) fn reconcile_pending_end(
+        &mut self,
+        cx: &mut CommandContext<'_>,
+        id: ExecutionId,
+        query: &str,
+    ) -> bool {
         let active = self.transaction.as_ref();
         let Some((active, end)) =
             active.and_then(|active| Some((active, active.pending_end.as_ref()?)))
@@ -267,25 +269,16 @@ impl Engine {
                 Some(Route::Command(TransactionEffect::Commit)) => "COMMIT",
                 _ => "REVERT",
             };
-            let message = format!(
-                "nothing was sent: a {first} of the transaction may have happened; execute that \
-                 again to learn its outcome (reference {})",
+            let reason = format!(
+                "it was not sent, because a {first} of the transaction may have happened: execute \
+                 that again to learn its outcome (reference {})",
                 end.reference
             );
-            let error = Error::new(ErrorKind::InvalidArgument, message);
-            let reference = self
-                .executions
-                .get(&execution)
-                .map(|entry| &entry.reference);
-            let error = match reference {
-                Some(reference) => error.with_reference(reference),
-                None => error,
-            };
-            self.fail_runs(execution, &error);
+            self.fail(cx, id, Failure::Error(ErrorKind::InvalidArgument, reason));
             return true;
         }
         let (first, malformed) = (end.to_recovery(), end.malformed);
-        if let Some(second) = self.executions.get_mut(&execution) {
+        if let Some(second) = self.executions.get_mut(&id) {
             let (sent, released) = (Arc::clone(&second.sent), second.released);
             *second = Execution {
                 sent,
@@ -296,32 +289,34 @@ impl Engine {
         }
         if malformed {
             let reason = "the server found it malformed or oversized";
-            let error = self.unknown_outcome_error(execution, ErrorKind::Uncertain, reason);
-            self.fail_runs(execution, &error);
+            self.fail(
+                cx,
+                id,
+                Failure::Error(ErrorKind::Transport, reason.to_owned()),
+            );
         }
         true
     }
 
-    /// Records a sent COMMIT or REVERT, which must be resolved before another is sent.
-    pub(super) fn on_end_sent(&mut self, execution: ExecutionId) {
-        let (Some(entry), Some(active)) = (self.executions.get(&execution), &mut self.transaction)
+    /// Records a command of the active transaction. A COMMIT or REVERT must be resolved before
+    /// another is sent.
+    pub(super) fn on_sent_in_transaction(&mut self, id: ExecutionId) {
+        let (Some(execution), Some(active)) = (self.executions.get(&id), &mut self.transaction)
         else {
             return;
         };
-        let is_end = matches!(
-            entry.route,
-            Some(Route::Command(
-                TransactionEffect::Commit | TransactionEffect::Revert
-            ))
-        );
-        if is_end && entry.transaction.as_ref() == Some(&active.id) {
-            active.pending_end = Some(Box::new(entry.to_recovery()));
+        if execution.transaction.as_ref() != Some(&active.id) {
+            return;
+        }
+        active.references.insert(Arc::clone(&execution.reference));
+        if let Some(TransactionEffect::Commit | TransactionEffect::Revert) = execution.effect() {
+            active.pending_end = Some(Box::new(execution.to_recovery()));
         }
     }
 
     /// Clears the pending COMMIT or REVERT once its outcome is known.
-    pub(super) fn on_end_resolved(&mut self, execution: ExecutionId) {
-        if self.is_end(execution) {
+    pub(super) fn on_end_resolved(&mut self, id: ExecutionId) {
+        if self.is_end(id) {
             if let Some(active) = &mut self.transaction {
                 active.pending_end = None;
             }
@@ -329,8 +324,8 @@ impl Engine {
     }
 
     /// Marks the transaction lost if its COMMIT or REVERT was malformed or oversized (T-6).
-    pub(super) fn on_end_malformed(&mut self, execution: ExecutionId) {
-        if self.is_end(execution) {
+    pub(super) fn on_end_malformed(&mut self, id: ExecutionId) {
+        if self.is_end(id) {
             if let Some(active) = &mut self.transaction {
                 let end = active.pending_end.as_deref_mut();
                 if let Some(end) = end {
@@ -343,14 +338,14 @@ impl Engine {
         }
     }
 
-    fn is_end(&self, execution: ExecutionId) -> bool {
+    fn is_end(&self, id: ExecutionId) -> bool {
         let end = self
             .transaction
             .as_ref()
             .and_then(|active| active.pending_end.as_ref());
-        let entry = self.executions.get(&execution);
-        end.zip(entry)
-            .is_some_and(|(end, entry)| end.reference == entry.reference)
+        let execution = self.executions.get(&id);
+        end.zip(execution)
+            .is_some_and(|(end, execution)| end.reference == execution.reference)
     }
 
     /// Returns the outcome that new commands fail with while the transaction is lost.
@@ -378,10 +373,7 @@ impl Engine {
     pub(super) fn binding_conflict(&self, bound: &str) -> Option<String> {
         let active = self.transaction.as_ref();
         active.is_none_or(|active| *active.id != *bound).then(|| {
-            format!(
-                "nothing was sent: the command belongs to transaction {bound}, which the session \
-                 no longer holds"
-            )
+            format!("the command belongs to transaction {bound}, which the session no longer holds")
         })
     }
 
@@ -395,14 +387,11 @@ impl Engine {
     ) -> Option<String> {
         let active = self.transaction.as_ref()?;
         let preview_matches = preview.is_some_and(|preview| *preview.transaction_id == *active.id);
-        let was_sent = || {
-            self.executions.values().any(|entry| {
-                *entry.reference == *reference && entry.transaction.as_ref() == Some(&active.id)
-            })
-        };
         let may_belong = match preview {
             Some(_) => preview_matches,
-            None => position.is_some() && (active.recovered || was_sent()),
+            None => {
+                position.is_some() && (active.recovered || active.references.contains(reference))
+            }
         };
         (!may_belong).then(|| {
             format!(
@@ -414,18 +403,17 @@ impl Engine {
     }
 
     /// Returns the final status of a lost transaction, if the server reported one.
-    pub(super) fn lost_transaction_status(
-        &self,
-        transaction: Option<&str>,
-    ) -> Option<TransactionStatus> {
+    pub(super) fn lost_transaction_status(&self, transaction: &str) -> Option<TransactionStatus> {
         let active = self.transaction.as_ref()?;
-        let is_match = transaction.is_none_or(|id| *active.id == *id);
-        active.final_status.clone().filter(|_| is_match)
+        active
+            .final_status
+            .clone()
+            .filter(|_| *active.id == *transaction)
     }
 
     /// Returns whether a transaction blocks opens and restorations on this exchange (L-3, P-1,
     /// EC-1).
-    pub(super) fn forbids_restoring(&self, conn: ConnId) -> bool {
+    pub(crate) fn forbids_restoring(&self, conn: ConnId) -> bool {
         let active = self
             .transaction
             .as_ref()
@@ -436,15 +424,18 @@ impl Engine {
             });
         // An in-flight BEGIN counts too: later requests would arrive inside its transaction.
         active
-            || self.executions.values().any(|entry| {
-                entry.in_flight == Some(conn)
-                    && entry.route == Some(Route::Command(TransactionEffect::Begin))
+            || self.executions_in_flight().any(|(execution, sent_on)| {
+                sent_on == conn && execution.effect() == Some(TransactionEffect::Begin)
             })
     }
 
     /// Returns an error message if a retry could land in a different transaction than its first
     /// attempt.
-    pub(super) fn retry_conflict(&self, transaction: Option<&str>) -> Option<String> {
+    pub(super) fn retry_conflict(
+        &self,
+        current: Option<ConnId>,
+        transaction: Option<&str>,
+    ) -> Option<String> {
         let active = self
             .transaction
             .as_ref()
@@ -458,7 +449,7 @@ impl Engine {
             )),
             None if transaction.is_some()
                 && self.uncertain_begin_conn.is_some()
-                && self.uncertain_begin_conn == self.current =>
+                && self.uncertain_begin_conn == current =>
             {
                 Some(
                     "the session may hold another transaction: execute its BEGIN again first \
@@ -472,26 +463,17 @@ impl Engine {
 
     /// Returns whether another transaction command is still in flight. Its reply determines the
     /// current transaction and position (X-2).
-    pub(super) fn awaits_transaction_command(&self, execution: ExecutionId) -> bool {
-        self.executions.iter().any(|(id, entry)| {
-            *id != execution
-                && entry.in_flight.is_some()
-                && entry.in_flight == self.current
-                && (entry.transaction.is_some()
-                    || entry.route == Some(Route::Command(TransactionEffect::Begin)))
+    pub(super) fn awaits_transaction_command(&self, current: Option<ConnId>) -> bool {
+        self.executions_in_flight().any(|(execution, conn)| {
+            let is_begin = execution.effect() == Some(TransactionEffect::Begin);
+            Some(conn) == current && (execution.transaction.is_some() || is_begin)
         })
     }
 
-    /// Returns the transaction's id, unless it is lost.
-    pub(super) fn active_transaction_id(&self) -> Option<&Arc<str>> {
-        self.transaction
-            .as_ref()
-            .filter(|active| !matches!(active.binding, Binding::Lost(_)))
-            .map(|active| &active.id)
-    }
-
-    pub(super) fn holds_transaction(&self) -> bool {
-        self.active_transaction_id().is_some()
+    /// Returns whether the session has a transaction that is not lost.
+    pub(crate) fn holds_transaction(&self) -> bool {
+        let active = self.transaction.as_ref();
+        active.is_some_and(|active| !matches!(active.binding, Binding::Lost(_)))
     }
 
     /// Returns the transaction id, position and preview for the next command.
@@ -524,7 +506,7 @@ impl Engine {
     }
 
     /// Returns whether commands must wait for this transaction to be reattached (D-1, D-5).
-    pub(super) fn waits_for_attach(&self, transaction: Option<&str>) -> bool {
+    pub(crate) fn waits_for_attach(&self, transaction: Option<&str>) -> bool {
         self.transaction.as_ref().is_some_and(|active| {
             let is_match = transaction.is_none_or(|id| *active.id == *id);
             is_match
@@ -544,7 +526,7 @@ impl Engine {
 
     /// Schedules a reattach after losing `conn`. An attach that was malformed or oversized is not
     /// retried (T-6).
-    pub(super) fn on_transaction_detached(&mut self, conn: ConnId, malformed: Option<&str>) {
+    pub(crate) fn on_transaction_detached(&mut self, conn: ConnId, malformed: Option<&str>) {
         if let Some(active) = &mut self.transaction {
             if let (Binding::Attaching(owner), Some(reason)) = (&active.binding, malformed) {
                 if *owner == conn {
@@ -561,13 +543,11 @@ impl Engine {
 
     /// Schedules a reattach after TransactionDetached (X-6). Returns whether `id` is the session's
     /// transaction.
-    pub(super) fn on_detached_by_server(&mut self, now: Now, id: &str) -> bool {
+    pub(super) fn on_detached_by_server(&mut self, cx: &mut CommandContext<'_>, id: &str) -> bool {
         match &mut self.transaction {
             Some(active) if *active.id == *id => {
-                let wait = active.backoff.next(RETRY_BACKOFF, &mut self.jitter);
-                active.binding = Binding::Detached {
-                    due: now.mono + wait,
-                };
+                let due = cx.session.retry_at(&mut active.backoff, RETRY_BACKOFF);
+                active.binding = Binding::Detached { due };
                 true
             }
             _ => false,
@@ -583,30 +563,24 @@ impl Engine {
         }
     }
 
-    /// Discards a lost transaction on REVERT or BEGIN.
-    pub(super) fn discard_lost_transaction(&mut self) {
-        if self.lost_transaction_outcome().is_some() {
-            self.transaction = None;
-        }
-    }
-
     /// Sends the attach request if it is due. Restorations must be sent first.
-    pub(super) fn attach_transaction(&mut self, now: Now) {
-        let Some(conn) = self.current else { return };
+    pub(crate) fn attach_transaction(&mut self, cx: &mut CommandContext<'_>) {
+        let Some(conn) = cx.usable_exchange().map(|exchange| exchange.conn) else {
+            return;
+        };
         let Some(active) = &self.transaction else {
             return;
         };
-        if !matches!(active.binding, Binding::Detached { due } if due <= now.mono)
-            || self.attempt.is_some()
-        {
+        if !matches!(active.binding, Binding::Detached { due } if due <= cx.session.now) {
             return;
         }
         let request = AttachTransactionRequest {
             transaction_id: active.id.to_string(),
         };
         let request = ClientRequest::AttachTransactionRequest(request);
-        if self
-            .send(now, conn, PendingRequest::AttachTransaction, request)
+        if cx
+            .session
+            .send(conn, PendingRequest::AttachTransaction, request)
             .is_ok()
         {
             if let Some(active) = &mut self.transaction {
@@ -615,24 +589,19 @@ impl Engine {
         }
     }
 
-    pub(super) fn on_attach_reply(
+    pub(crate) fn on_attach_reply(
         &mut self,
-        now: Now,
+        cx: &mut CommandContext<'_>,
         conn: ConnId,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let wait = {
-            let Some(active) = &mut self.transaction else {
-                return Ok(());
-            };
-            if active.binding != Binding::Attaching(conn) {
-                return Ok(());
-            }
-            active.backoff.next(RETRY_BACKOFF, &mut self.jitter)
+        let active = self.transaction.as_mut();
+        let Some(active) = active.filter(|active| active.binding == Binding::Attaching(conn))
+        else {
+            return Ok(());
         };
-        let retry = Binding::Detached {
-            due: now.mono + wait,
-        };
+        let due = cx.session.retry_at(&mut active.backoff, RETRY_BACKOFF);
+        let retry = Binding::Detached { due };
         match body {
             ReplyBody::AttachOutcome(AttachOutcome {
                 disposition,
@@ -669,25 +638,16 @@ impl Engine {
                     )));
                 }
                 AttachDisposition::LeaderRedirect(redirect) => {
-                    let target = redirect
-                        .leader
-                        .as_ref()
-                        .and_then(|leader| self.learn_leader(leader).ok());
                     self.set_binding(retry);
-                    let current_origin = self
-                        .exchanges
-                        .get(&conn)
-                        .map(|exchange| exchange.origin.clone());
-                    if let (Some(origin), None) = (target, &self.attempt) {
-                        if Some(&origin) != current_origin.as_ref() {
-                            self.begin_attempt(now, origin);
-                        }
+                    let leader = redirect
+                        .leader
+                        .map(|leader| cx.servers.learn_leader(&leader));
+                    if let Some(Ok(origin)) = leader {
+                        cx.follow_leader(conn, origin);
                     }
                 }
             },
-            ReplyBody::RequestRejected(rejected) if super::is_busy(&rejected) => {
-                self.set_binding(retry)
-            }
+            ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => self.set_binding(retry),
             ReplyBody::RequestRejected(rejected) => {
                 let reason = format!(
                     "it could not be attached: {}",
@@ -716,10 +676,10 @@ impl Engine {
     /// silently run outside it. Recovered outcomes describe the past and are exempt.
     pub(super) fn check_transaction(
         &self,
-        execution: ExecutionId,
+        id: ExecutionId,
         outcome: &CommandOutcome,
     ) -> Result<(), Violation> {
-        let Some(entry) = self.executions.get(&execution) else {
+        let Some(execution) = self.executions.get(&id) else {
             return Ok(());
         };
         if outcome.origin != OutcomeOrigin::Executed
@@ -729,8 +689,8 @@ impl Engine {
         }
         let status = outcome.transaction.as_ref();
         let has_begun = status.is_some_and(|status| is_open(&status.state));
-        if entry.route == Some(Route::Command(TransactionEffect::Begin))
-            && entry.transaction.is_none()
+        if execution.route == Some(Route::Command(TransactionEffect::Begin))
+            && execution.transaction.is_none()
             && !has_begun
         {
             return Err(Violation::new(
@@ -739,8 +699,8 @@ impl Engine {
             ));
         }
         // A BEGIN sent in a finished transaction may have started a new one.
-        let is_begin = entry.route == Some(Route::Command(TransactionEffect::Begin));
-        if let (Some(expected), Some(status), false) = (&entry.transaction, status, is_begin) {
+        let is_begin = execution.route == Some(Route::Command(TransactionEffect::Begin));
+        if let (Some(expected), Some(status), false) = (&execution.transaction, status, is_begin) {
             if **expected != *status.transaction_id {
                 return Err(Violation::new(
                     "X-3",
@@ -748,7 +708,7 @@ impl Engine {
                 ));
             }
         }
-        match (&entry.transaction, &outcome.transaction_admission) {
+        match (&execution.transaction, &outcome.transaction_admission) {
             (Some(expected), Some(admission))
                 if **expected != *admission.preview.transaction_id =>
             {
@@ -764,19 +724,20 @@ impl Engine {
     /// Updates the transaction state from an outcome (X-1, X-2).
     pub(super) fn on_transaction_outcome(
         &mut self,
+        current: Option<ConnId>,
         conn: ConnId,
-        execution: ExecutionId,
+        id: ExecutionId,
         effect: TransactionEffect,
         outcome: &CommandOutcome,
-        completed: bool,
     ) {
+        let completed = matches!(outcome.disposition, CommandDisposition::CommandCompleted(_));
         let command_transaction = self
             .executions
-            .get(&execution)
-            .and_then(|entry| entry.transaction.clone());
+            .get(&id)
+            .and_then(|execution| execution.transaction.clone());
         let begin = self
             .executions
-            .get(&execution)
+            .get(&id)
             .filter(|_| effect == TransactionEffect::Begin);
         let recovered = begin.is_some_and(|begin| begin.recovered);
         let completed_begin = begin.filter(|_| completed);
@@ -824,7 +785,7 @@ impl Engine {
                         && ((effect == TransactionEffect::Begin && completed)
                         // Any outcome can reveal the transaction of an abandoned BEGIN.
                         || (active.is_none()
-                            && self.current == Some(conn)
+                            && current == Some(conn)
                             && reports_current_binding(outcome)
                             && !is_uncertain_begin(effect, outcome))) =>
                 {
@@ -835,6 +796,7 @@ impl Engine {
                         inferred,
                         accepted_operations: status.accepted_operations,
                         preview: None,
+                        references: HashSet::new(),
                         binding: Binding::Bound(conn),
                         final_status: None,
                         taken_over: false,

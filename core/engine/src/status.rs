@@ -1,0 +1,66 @@
+//! gRPC status codes, and the descriptions of why a call ended.
+
+use std::fmt;
+
+use crate::api::Cause;
+
+pub(crate) const OUT_OF_RANGE: u32 = 11;
+pub(crate) const INTERNAL: u32 = 13;
+pub(crate) const UNAVAILABLE: u32 = 14;
+pub(crate) const UNAUTHENTICATED: u32 = 16;
+
+/// The name of each status, by code.
+const NAMES: [&str; 17] = [
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+];
+
+/// Describes the cause as a phrase that follows a server's address.
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(reason) => write!(f, "cannot be reached: {reason}"),
+            Self::Status {
+                code: UNAUTHENTICATED,
+                message,
+            } => {
+                write!(
+                    f,
+                    "the credentials were refused: {message} (UNAUTHENTICATED)"
+                )
+            }
+            Self::Status {
+                code: UNAVAILABLE,
+                message,
+            } => write!(f, "is unavailable: {message}"),
+            Self::Status { code, message } => {
+                let name = usize::try_from(*code).ok().and_then(|code| NAMES.get(code));
+                let name = name.unwrap_or(&"UNKNOWN");
+                write!(
+                    f,
+                    "ended the call with {name} (grpc-status {code}): {message}"
+                )
+            }
+            Self::Lost(reason) => write!(f, "the connection ended: {reason}"),
+            Self::Violation(reason) => write!(
+                f,
+                "broke the protocol: {reason}; the server and this package may be different builds"
+            ),
+        }
+    }
+}
