@@ -1,6 +1,6 @@
 //! Producer, consumer and delivery handles (P-1 to P-8, EC-1 to EC-6).
 //!
-//! Each validates its arguments and keeps its session alive. Dropping one never blocks.
+//! Producers and consumers keep their session open. Dropping a handle never blocks.
 
 use std::sync::{Arc, OnceLock};
 
@@ -130,6 +130,25 @@ impl Endpoint {
         reason.ok().flatten()
     }
 
+    /// Returns the original contract after a fork or a session failure.
+    fn current_contract(&self) -> Arc<Contract> {
+        let contract = self
+            .session
+            .enter(|engine, _| engine.endpoint_contract(self.id));
+        contract
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| Arc::clone(&self.contract))
+    }
+
+    fn reopen(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
+        // A stopped token ends only the wait.
+        match self.session.begin(Call::Reopen(self.id), cancel)? {
+            CallResult::Reopened => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     fn close(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
         // A stopped token ends only the wait, not the close.
         match self.session.begin(Call::Close(self.id), cancel)? {
@@ -155,6 +174,16 @@ impl Producer {
     /// Returns the terms negotiated on opening.
     pub fn contract(&self) -> &Arc<Contract> {
         &self.endpoint.contract
+    }
+
+    /// Returns the terms of the latest opening or reopening. The schema never changes.
+    pub fn current_contract(&self) -> Arc<Contract> {
+        self.endpoint.current_contract()
+    }
+
+    /// Waits until the handle is attached again, after its domain was stopped (B-16).
+    pub fn reopen(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
+        self.endpoint.reopen(cancel)
     }
 
     pub fn state(&self) -> EndpointState {
@@ -215,7 +244,7 @@ impl Producer {
     }
 
     fn encode(&self, batch: &Batch) -> Result<Bytes, Error> {
-        let contract = self.contract();
+        let contract = self.current_contract();
         if let Some(reason) = difference(&contract.schema.fields, &batch.schema().fields) {
             return Err(invalid(format!(
                 "the batch does not match the producer's fields: {reason}"
@@ -238,7 +267,7 @@ impl Producer {
     }
 
     fn check_length(&self, length: usize) -> Result<(), Error> {
-        let max = self.contract().max_batch_bytes;
+        let max = self.current_contract().max_batch_bytes;
         match u64::try_from(length).unwrap_or(u64::MAX) {
             0 => Err(invalid("the batch has 0 bytes: pass an Arrow IPC stream")),
             length if length > max => Err(invalid(format!(
@@ -311,6 +340,16 @@ impl Consumer {
         &self.endpoint.contract
     }
 
+    /// Returns the terms of the latest opening or reopening. The schema never changes.
+    pub fn current_contract(&self) -> Arc<Contract> {
+        self.endpoint.current_contract()
+    }
+
+    /// Waits until the handle is attached again, after its domain was stopped (B-16).
+    pub fn reopen(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
+        self.endpoint.reopen(cancel)
+    }
+
     pub fn state(&self) -> EndpointState {
         self.endpoint.state()
     }
@@ -323,20 +362,24 @@ impl Consumer {
     /// Waits for one delivery.
     pub fn next(&self, cancel: Option<&Cancel>) -> Result<Delivery, Error> {
         let endpoint = &self.endpoint;
-        let session = endpoint.session.share()?;
+        // A delivery cannot be settled without its consumer, which keeps the session open.
+        let session = endpoint.session.weak_handle()?;
         match session.call(Call::NextDelivery(endpoint.id), cancel, None)? {
             CallResult::Delivery(delivery) => Ok(self.delivery(session, delivery)),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Sets whether one delivery is fetched before a call asks for it.
-    pub fn set_prefetch(&self, prefetch: bool) {
+    /// Waits until the acknowledgements of [`Delivery::start_ack`] so far are resolved.
+    pub fn flush_acks(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
         let endpoint = &self.endpoint;
-        // A failed session has nothing to prefetch.
-        let _ = endpoint
+        match endpoint
             .session
-            .enter(|engine, now| engine.set_prefetch(now, endpoint.id, prefetch));
+            .begin(Call::FlushAcks(endpoint.id), cancel)?
+        {
+            CallResult::Acknowledged => Ok(()),
+            other => Err(unexpected(&other)),
+        }
     }
 
     fn delivery(&self, session: Session, delivery: nervix_engine::Delivery) -> Delivery {
@@ -400,6 +443,12 @@ impl Delivery {
     /// Acknowledges the batch, so that it is not redelivered.
     pub fn ack(&self, cancel: Option<&Cancel>) -> Result<Settlement, Error> {
         self.settle(Decision::Ack, cancel)
+    }
+
+    /// Acknowledges the batch without waiting. The session logs any result but a confirmation.
+    pub fn start_ack(&self) -> Result<(), Error> {
+        self.session
+            .enter(|engine, now| engine.start_ack(now, &self.delivery))
     }
 
     /// Requests redelivery of the batch.

@@ -22,7 +22,7 @@ pub struct OpenRequest {
     pub bytes: u64,
 }
 
-/// The terms agreed when an endpoint was opened. Fixed for the lifetime of the handle.
+/// The terms agreed when an endpoint was opened. Only reopening it can change them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Contract {
     pub domain: String,
@@ -52,6 +52,13 @@ pub enum ReopenReason {
     GenerationChanged = 5,
     ProtocolViolated = 6,
     Refused = 7,
+}
+
+impl ReopenReason {
+    /// Whether the endpoint ended only because its domain was stopped.
+    pub(crate) fn is_restart(self) -> bool {
+        matches!(self, Self::DomainStopped | Self::GenerationChanged)
+    }
 }
 
 /// Why an open was refused. The discriminants match the C interface.

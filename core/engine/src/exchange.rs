@@ -44,8 +44,9 @@ pub(crate) enum PendingRequest {
     /// Restores an endpoint.
     Restore(EndpointId, Role),
     Submit(EndpointId, u64),
-    Read(EndpointId),
-    Settle(CallId),
+    /// A read on the attachment that the request with this ID opened.
+    Read(EndpointId, u64),
+    Settle(u64),
     Close(EndpointId, Role),
     /// Releases the endpoint of an abandoned open, identified by its request ID.
     Release(u64, Role),
@@ -94,7 +95,7 @@ impl PendingRequest {
     fn is_exempt_from_timeout(&self) -> bool {
         matches!(
             self,
-            Self::Submit(..) | Self::Read(_) | Self::Close(_, Role::Producer) | Self::Backup(_)
+            Self::Submit(..) | Self::Read(..) | Self::Close(_, Role::Producer) | Self::Backup(_)
         )
     }
 
@@ -413,7 +414,7 @@ mod tests {
         let mut buffered = 0;
         let mut refused = false;
         for read in 1..=5 {
-            let purpose = PendingRequest::Read(EndpointId(read));
+            let purpose = PendingRequest::Read(EndpointId(read), 0);
             let request = ClientRequest::ListDomainsRequest;
             let (id, _) = exchange
                 .register(purpose, request, Instant::ORIGIN)

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerNotice};
 
-use crate::api::{truncate_message, CallResult, Event, EventKind, SubmissionResult};
+use crate::api::{truncate_message, CallResult, Event, EventKind, Settlement, SubmissionResult};
 use crate::ledger::Counts;
 
 /// The bound on unread records.
@@ -41,6 +41,7 @@ pub struct Stats {
     pub batches_unknown: u64,
     pub deliveries: u64,
     pub settlements: u64,
+    pub settlements_stale: u64,
     pub records_dropped: u64,
 }
 
@@ -126,7 +127,6 @@ impl SessionLog {
             CallResult::Event(event) => return self.count_event(event),
             CallResult::Submitted(_) => &mut counts.batches_sent,
             CallResult::Delivery(_) => &mut counts.deliveries,
-            CallResult::Settled(_) => &mut counts.settlements,
             _ => return,
         };
         add(counter, 1);
@@ -148,6 +148,14 @@ impl SessionLog {
 }
 
 impl Stats {
+    /// Counts the server's reply to a settlement.
+    pub(crate) fn count_settlement(&mut self, settlement: Settlement) {
+        add(&mut self.settlements, 1);
+        if settlement == Settlement::StaleReference {
+            add(&mut self.settlements_stale, 1);
+        }
+    }
+
     /// Counts a batch's outcome.
     pub(crate) fn count_batch(&mut self, result: SubmissionResult) {
         let counter = match result {

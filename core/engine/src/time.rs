@@ -59,6 +59,11 @@ impl Wakeup {
         }
     }
 
+    /// Returns the time up to which timers have expired.
+    pub(crate) fn now(&self) -> Instant {
+        self.now
+    }
+
     /// Reports a timer.
     pub(crate) fn at(&mut self, due: Instant) {
         if due > self.now && self.earliest.is_none_or(|earliest| due < earliest) {

@@ -13,7 +13,8 @@ endpoint! {
     opened by subscribe_emitter as emitter, emitter_len of nx_session_subscribe_emitter,
     nx_consumer_schema, nx_consumer_generation, nx_consumer_contract,
     nx_consumer_grant, nx_consumer_policy,
-    nx_consumer_state, nx_consumer_reopen_reason, nx_consumer_close, nx_consumer_free
+    nx_consumer_state, nx_consumer_reopen_reason, nxx_consumer_reopen,
+    nx_consumer_close, nx_consumer_free
 }
 
 export! {
@@ -25,8 +26,12 @@ export! {
         out.put_shared(Arc::new(consumer.next(cancel.as_ref())?))
     }
 
-    fn nxx_consumer_set_prefetch(consumer: &Consumer, prefetch: bool) {
-        consumer.set_prefetch(prefetch)
+    fn nxx_consumer_flush_acks(consumer: &Consumer, cancel: Option<Cancel>) -> FfiResult {
+        consumer.flush_acks(cancel.as_ref())
+    }
+
+    fn nxx_delivery_start_ack(delivery: &Delivery) -> FfiResult {
+        delivery.start_ack()
     }
 
     fn nx_delivery_identity(delivery: &Delivery, (identity, identity_len): Text) {

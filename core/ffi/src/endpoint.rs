@@ -6,7 +6,7 @@ macro_rules! endpoint {
         $endpoint:ident: $type:ty,
         opened by $session_open:ident as $name:ident, $name_len:ident of $open:ident,
         $schema:ident, $generation:ident, $contract:ident, $grant:ident, $policy:ident,
-        $state:ident, $reopen_reason:ident,
+        $state:ident, $reopen_reason:ident, $reopen:ident,
         $close:ident, $free:ident
     ) => {
         $crate::arguments::export! {
@@ -38,7 +38,7 @@ macro_rules! endpoint {
             }
 
             fn $generation($endpoint: &$type) -> u64 {
-                $endpoint.contract().generation
+                $endpoint.current_contract().generation
             }
 
             fn $contract($endpoint: &$type, (digest, digest_len): $crate::arguments::Text) {
@@ -52,7 +52,7 @@ macro_rules! endpoint {
                 max_batch_rows: $crate::arguments::MaybeOut<u32>,
                 max_batch_bytes: $crate::arguments::MaybeOut<u64>,
             ) {
-                let contract = $endpoint.contract();
+                let contract = $endpoint.current_contract();
                 batches.put(contract.batches);
                 bytes.put(contract.bytes);
                 max_batch_rows.put(contract.max_batch_rows);
@@ -67,7 +67,7 @@ macro_rules! endpoint {
                 retry_backoff_nanos: $crate::arguments::MaybeOut<u64>,
                 retry_max_backoff_nanos: $crate::arguments::MaybeOut<u64>,
             ) {
-                let contract = $endpoint.contract();
+                let contract = $endpoint.current_contract();
                 window.put(if contract.window.is_some() { 2 } else { 1 });
                 outstanding.put(contract.window.unwrap_or(1));
                 ack_timeout_nanos.put(contract.ack_timeout_nanos);
@@ -92,6 +92,10 @@ macro_rules! endpoint {
                     refusal.put(refused as i32);
                 }
                 true
+            }
+
+            fn $reopen($endpoint: &$type, cancel: Option<nervix_client::Cancel>) -> FfiResult {
+                $endpoint.reopen(cancel.as_ref())
             }
 
             fn $close($endpoint: &$type, cancel: Option<nervix_client::Cancel>) -> FfiResult {

@@ -16,7 +16,8 @@ endpoint! {
     opened by open_ingestor as ingestor, ingestor_len of nx_session_open_ingestor,
     nx_producer_schema, nx_producer_generation, nx_producer_contract,
     nx_producer_grant, nx_producer_policy,
-    nx_producer_state, nx_producer_reopen_reason, nx_producer_close, nx_producer_free
+    nx_producer_state, nx_producer_reopen_reason, nxx_producer_reopen,
+    nx_producer_close, nx_producer_free
 }
 
 fn missing_field(field: &str) -> Error {

@@ -163,6 +163,7 @@ export! {
                 "batches_unknown": counts.batches_unknown,
                 "deliveries": counts.deliveries,
                 "settlements": counts.settlements,
+                "settlements_stale": counts.settlements_stale,
                 "records_dropped": counts.records_dropped,
             },
         })))

@@ -1,26 +1,158 @@
-//! Consumer reads and settlements (EC-2 to EC-6, B-15, B-16). Each consumer has at most one read in
-//! flight.
+//! Consumer reads (EC-2, EC-3, EC-5, B-16).
+//!
+//! A server assigns batches by credit and starts their ACK timeouts whether or not they are read,
+//! so reading ahead up to the credit reserves nothing more.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use nervix_wire::types::{
-    ClientRequest, EmitterBatchDecision, ReadEmitterBatchRequest, ReadEmitterDisposition,
-    ReplyBody, SettleEmitterBatchRequest,
+    ClientRequest, ReadEmitterBatchRequest, ReadEmitterDisposition, ReplyBody,
 };
 use nervix_wire::Violation;
 
-use super::state::{
-    reopen_error, AttachState, AttachmentId, Consumer, Endpoint, PendingSettlement, Side,
-};
+use super::state::{reopen_error, AttachState, AttachmentId, Endpoint, Side};
 use super::Endpoints;
-use crate::api::{
-    CallId, CallResult, ConnId, Decision, Delivery, EndpointId, Error, ErrorKind, Settlement,
-};
+use crate::api::{CallId, CallResult, Delivery, EndpointId, Error, ErrorKind};
 use crate::context::Context;
-use crate::engine::{describe_rejection, is_busy, is_too_large};
-use crate::exchange::{PendingRequest, SendError};
+use crate::contract::Contract;
+use crate::engine::{describe_rejection, is_busy};
+use crate::exchange::PendingRequest;
 use crate::servers::{Backoff, RETRY_BACKOFF};
-use crate::time::Instant;
+use crate::time::{Instant, Wakeup};
+
+/// The request slots that reads ahead may fill, of a session's 64 (C-6). A read can stay in flight
+/// for ever, so the rest are kept for settlements and commands.
+const MAX_READS: usize = 56;
+
+/// The slots for reads beyond each consumer's first. A read cannot be taken back, so the rest of
+/// [`MAX_READS`] is kept for the 32 consumers that a session may come to have.
+const MAX_EXTRA_READS: usize = 24;
+
+#[derive(Debug, Default)]
+pub(super) struct Consumer {
+    /// The host has asked this attachment for a delivery, so reads are sent ahead of its calls.
+    started: bool,
+    /// The reads in flight on the attachment.
+    reads: usize,
+    /// The earliest time to send a read, after the server was busy.
+    due: Instant,
+    backoff: Backoff,
+    ready: VecDeque<Delivery>,
+    ready_bytes: usize,
+    pub(super) waiting: VecDeque<CallId>,
+    /// An interruption that has yet to be reported to a caller.
+    interrupted: Option<String>,
+}
+
+impl Consumer {
+    pub(super) fn timers(&self, wakeup: &mut Wakeup) {
+        wakeup.at(self.due);
+    }
+
+    /// Removes a waiting call and returns its error message. The reads stay in flight (EC-2).
+    pub(super) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
+        let index = self.waiting.iter().position(|other| *other == call)?;
+        self.waiting.remove(index);
+        Some(format!("{reason}: no delivery was taken"))
+    }
+
+    /// Drops the buffered deliveries and removes all waiting calls.
+    pub(super) fn refuse(&mut self) -> Vec<CallId> {
+        self.forget_attachment();
+        std::mem::take(&mut self.waiting).into()
+    }
+
+    /// Reports the end of the attachment once, to the oldest waiting call or else the next one.
+    /// Other calls wait for the restoration.
+    pub(super) fn interrupt(&mut self, cx: &mut Context, reason: &str) {
+        self.forget_attachment();
+        let message = format!(
+            "the consumer's attachment ended ({reason}): earlier deliveries cannot be settled and \
+             will be redelivered; continue reading"
+        );
+        match self.waiting.pop_front() {
+            None => self.interrupted = Some(message),
+            Some(call) => cx.finish(call, Err(Error::new(ErrorKind::Interrupted, message))),
+        }
+    }
+
+    fn forget_attachment(&mut self) {
+        self.started = false;
+        self.reads = 0;
+        self.ready.clear();
+        self.ready_bytes = 0;
+    }
+
+    /// Gives buffered deliveries to waiting calls, both in order.
+    fn serve_calls(&mut self, cx: &mut Context) {
+        let count = self.waiting.len().min(self.ready.len());
+        for (call, delivery) in self.waiting.drain(..count).zip(self.ready.drain(..count)) {
+            self.ready_bytes = self.ready_bytes.saturating_sub(delivery.batch.len());
+            cx.finish(call, Ok(CallResult::Delivery(delivery)));
+        }
+    }
+
+    /// Returns whether the credit has room for the reply to another read. The server's own count
+    /// does not bound the buffer, because an expired attempt frees its credit.
+    fn has_room(&self, contract: &Contract, unconfirmed_acks: usize) -> bool {
+        let batches = usize::try_from(contract.batches)
+            .unwrap_or(usize::MAX)
+            .max(1);
+        let bytes = usize::try_from(contract.bytes).unwrap_or(usize::MAX);
+        self.reads + self.ready.len() < batches
+            && self.ready_bytes <= bytes
+            && unconfirmed_acks <= batches
+    }
+}
+
+/// Divides a session's request slots between the reads of its consumers.
+struct ReadSlots {
+    free: usize,
+    free_extra: usize,
+    /// The most extra reads of one consumer.
+    share: usize,
+}
+
+impl ReadSlots {
+    fn new<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Self {
+        let mut reads = 0;
+        let mut extra_reads = 0;
+        let mut consumers = 0;
+        let mut sharers = 0;
+        for endpoint in endpoints {
+            if let (Side::Consumer(consumer), AttachState::Attached(_)) =
+                (&endpoint.side, endpoint.attach_state)
+            {
+                reads += consumer.reads;
+                extra_reads += consumer.reads.saturating_sub(1);
+                consumers += 1;
+                sharers += usize::from(endpoint.contract.batches > 1);
+            }
+        }
+        let extra = MAX_EXTRA_READS.min(MAX_READS.saturating_sub(consumers));
+        Self {
+            free: MAX_READS.saturating_sub(reads),
+            free_extra: extra.saturating_sub(extra_reads),
+            share: extra.div_ceil(sharers.max(1)),
+        }
+    }
+
+    /// Takes a slot for the consumer's next read, if it may have one.
+    fn take(&mut self, consumer: &Consumer) -> bool {
+        if consumer.reads == 0 {
+            if self.free == 0 && consumer.waiting.is_empty() {
+                return false;
+            }
+        } else if self.free_extra == 0 || consumer.reads > self.share {
+            return false;
+        } else {
+            self.free_extra -= 1;
+        }
+        self.free = self.free.saturating_sub(1);
+        true
+    }
+}
 
 impl Endpoints {
     pub(crate) fn next_delivery(&mut self, cx: &mut Context, call: CallId, id: EndpointId) {
@@ -40,7 +172,9 @@ impl Endpoints {
                             reopen_error(reason, refusal)
                         }
                         (None, _) => {
+                            consumer.started = true;
                             consumer.waiting.push_back(call);
+                            consumer.serve_calls(cx);
                             return;
                         }
                     }
@@ -50,71 +184,31 @@ impl Endpoints {
         cx.finish(call, Err(error));
     }
 
-    fn consumer(&mut self, id: EndpointId) -> Option<&mut Consumer> {
-        match &mut self.by_id.get_mut(&id)?.side {
-            Side::Consumer(consumer) => Some(consumer),
-            Side::Producer(_) => None,
-        }
-    }
-
-    /// Sets whether one delivery is fetched before a call asks for it. Its ACK timeout runs
-    /// while it waits.
-    pub(crate) fn set_prefetch(&mut self, id: EndpointId, prefetch: bool) {
-        if let Some(consumer) = self.consumer(id) {
-            consumer.prefetch = prefetch;
-        }
-    }
-
-    pub(crate) fn settle(
-        &mut self,
-        cx: &mut Context,
-        call: CallId,
-        delivery: &Delivery,
-        decision: Decision,
-    ) {
-        let attachment = AttachmentId {
-            conn: delivery.conn,
-            id: delivery.consumer_id,
-        };
-        let settling = PendingSettlement {
-            endpoint: delivery.consumer,
-            attachment,
-            reference: delivery.reference,
-            decision,
-            deadline: cx.deadline(),
-            due: Instant::ORIGIN,
-            backoff: Backoff::default(),
-            in_flight: false,
-        };
-        self.settles.insert(call, settling);
-    }
-
     pub(super) fn on_read_reply(
         &mut self,
         cx: &mut Context,
-        conn: ConnId,
         id: EndpointId,
+        attachment: AttachmentId,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let Some(endpoint) = self.by_id.get_mut(&id) else {
+        // A delivery on any other attachment, or on one that is closing, is revoked (EC-6).
+        let Some(Endpoint {
+            side: Side::Consumer(consumer),
+            ..
+        }) = self
+            .by_id
+            .get_mut(&id)
+            .filter(|endpoint| endpoint.attach_state == AttachState::Attached(attachment))
+        else {
             return Ok(());
         };
-        let attachment = endpoint
-            .attachment_id()
-            .filter(|attachment| attachment.conn == conn);
-        let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
-        let Side::Consumer(consumer) = &mut endpoint.side else {
-            return Ok(());
-        };
-        let Some(attachment) = attachment else {
-            return Ok(());
-        };
-        consumer.reading = false;
+        consumer.reads = consumer.reads.saturating_sub(1);
         match body {
             ReplyBody::ReadEmitterBatchOutcome(outcome) => match outcome.disposition {
-                ReadEmitterDisposition::EmitterBatchReceived(batch) if attached => {
+                ReadEmitterDisposition::EmitterBatchReceived(batch) => {
                     consumer.backoff.reset();
-                    let delivery = Delivery {
+                    consumer.ready_bytes = consumer.ready_bytes.saturating_add(batch.batch.len());
+                    consumer.ready.push_back(Delivery {
                         consumer: id,
                         conn: attachment.conn,
                         consumer_id: attachment.id,
@@ -125,31 +219,23 @@ impl Endpoints {
                         batch: batch.batch,
                         members: batch.members,
                         execution_now: batch.execution_now_unix_nanos,
-                    };
-                    match consumer.waiting.pop_front() {
-                        Some(call) => cx.finish(call, Ok(CallResult::Delivery(delivery))),
-                        None => consumer.ready = Some(delivery),
-                    }
+                    });
+                    consumer.serve_calls(cx);
                 }
-                // Closing the consumer revokes the delivery.
-                ReadEmitterDisposition::EmitterBatchReceived(_) => {}
-                ReadEmitterDisposition::EmitterConsumerEnded if attached => {
+                ReadEmitterDisposition::EmitterConsumerEnded => {
                     self.on_detached(cx, id, "the server ended the consumer's attachment", false);
                 }
-                ReadEmitterDisposition::EmitterConsumerEnded => {}
             },
             ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => {
-                let wait = consumer.backoff.next(RETRY_BACKOFF, cx.jitter);
-                consumer.due = cx.now + wait;
+                // Reads that were refused together back off once.
+                if consumer.due <= cx.now {
+                    consumer.due = cx.retry_at(&mut consumer.backoff, RETRY_BACKOFF);
+                }
             }
             ReplyBody::RequestRejected(rejected) => {
+                // Only a new call repeats an invalid request (C-8).
+                consumer.started = false;
                 let error = Error::new(ErrorKind::Rejected, describe_rejection(&rejected));
-                if consumer.waiting.is_empty() {
-                    // A prefetch has no caller to notify. Retry later; a waiting call then gets the
-                    // error.
-                    let wait = consumer.backoff.next(RETRY_BACKOFF, cx.jitter);
-                    consumer.due = cx.now + wait;
-                }
                 for call in std::mem::take(&mut consumer.waiting) {
                     cx.finish(call, Err(error.clone()));
                 }
@@ -160,196 +246,30 @@ impl Endpoints {
         Ok(())
     }
 
-    pub(super) fn on_settle_reply(
-        &mut self,
-        cx: &mut Context,
-        call: CallId,
-        body: ReplyBody,
-    ) -> Result<(), Violation> {
-        let result = match body {
-            ReplyBody::SettleEmitterBatchOutcome(outcome) => {
-                Ok(CallResult::Settled(Settlement::from(outcome.disposition)))
-            }
-            ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => {
-                if let Some(settling) = self.settles.get_mut(&call) {
-                    settling.due = cx.retry_at(&mut settling.backoff, RETRY_BACKOFF);
-                    settling.in_flight = false;
-                }
-                return Ok(());
-            }
-            ReplyBody::RequestRejected(rejected) if is_too_large(&rejected) => Err(Error::new(
-                ErrorKind::Uncertain,
-                format!(
-                    "the settlement may have been applied: {}",
-                    describe_rejection(&rejected)
-                ),
-            )),
-            ReplyBody::RequestRejected(rejected) => Err(Error::new(
-                ErrorKind::Rejected,
-                describe_rejection(&rejected),
-            )),
-            ReplyBody::RequestCancelled(_) => Err(Error::new(
-                ErrorKind::Uncertain,
-                "the server cancelled the settlement, which may have been applied",
-            )),
-            _ => {
-                return Err(Violation::new(
-                    "C-4",
-                    "a reply that does not answer a settlement",
-                ))
-            }
-        };
-        if self.settles.remove(&call).is_some() {
-            cx.finish(call, result);
-        }
-        Ok(())
-    }
-
-    /// Delivers a buffered batch, or sends a read if one is needed (EC-2).
-    pub(super) fn read(&mut self, cx: &mut Context, id: EndpointId) {
-        let Some(Endpoint {
-            attach_state: AttachState::Attached(attachment),
-            side: Side::Consumer(consumer),
-            ..
-        }) = self.by_id.get_mut(&id)
-        else {
-            return;
-        };
-        let attachment = *attachment;
-        if !consumer.waiting.is_empty() {
-            if let Some(delivery) = consumer.ready.take() {
-                if let Some(call) = consumer.waiting.pop_front() {
-                    cx.finish(call, Ok(CallResult::Delivery(delivery)));
-                }
-                return self.read(cx, id);
-            }
-        }
-        if !consumer.needs_delivery() || consumer.reading || consumer.due > cx.now {
-            return;
-        }
-        let request = ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
-            consumer: attachment.id,
-        });
-        if cx
-            .send(attachment.conn, PendingRequest::Read(id), request)
-            .is_ok()
-        {
-            if let Some(Side::Consumer(consumer)) =
-                self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
+    /// Keeps each consumer's reads in flight, up to its credit (EC-2).
+    pub(super) fn send_reads(&mut self, cx: &mut Context) {
+        let mut slots = ReadSlots::new(self.by_id.values());
+        for (id, endpoint) in &mut self.by_id {
+            let (Side::Consumer(consumer), AttachState::Attached(attachment)) =
+                (&mut endpoint.side, endpoint.attach_state)
+            else {
+                continue;
+            };
+            consumer.started |= !consumer.waiting.is_empty();
+            while consumer.started
+                && consumer.due <= cx.now
+                && consumer.has_room(&endpoint.contract, self.settlements.unconfirmed(*id))
+                && slots.take(consumer)
             {
-                consumer.reading = true;
-            }
-        }
-    }
-
-    /// Sends due settlements, each only on the attachment that delivered its batch (EC-6).
-    pub(super) fn send_settlements(&mut self, cx: &mut Context) {
-        let ready: Vec<CallId> = self
-            .settles
-            .iter()
-            .filter(|(_, settling)| !settling.in_flight && settling.due <= cx.now)
-            .map(|(call, _)| *call)
-            .collect();
-        for call in ready {
-            let Some(settling) = self.settles.get(&call) else {
-                continue;
-            };
-            let attachment = settling.attachment;
-            let attached = self
-                .by_id
-                .get(&settling.endpoint)
-                .is_some_and(|endpoint| endpoint.attach_state == AttachState::Attached(attachment));
-            if !attached {
-                self.settles.remove(&call);
-                let message = "the attachment that delivered it has ended, so nothing was sent: \
-                               the batch is redelivered unless it was settled before";
-                cx.finish(call, Err(Error::new(ErrorKind::Rejected, message)));
-                continue;
-            }
-            let (decision, reason) = match &settling.decision {
-                Decision::Ack => (EmitterBatchDecision::Ack, String::new()),
-                Decision::Retry => (EmitterBatchDecision::Retry, String::new()),
-                Decision::Reject(reason) => (EmitterBatchDecision::Reject, reason.clone()),
-            };
-            let request = ClientRequest::SettleEmitterBatchRequest(SettleEmitterBatchRequest {
-                consumer: attachment.id,
-                reference: settling.reference,
-                decision,
-                reason,
-            });
-            match cx.send(attachment.conn, PendingRequest::Settle(call), request) {
-                Ok(()) => {
-                    if let Some(settling) = self.settles.get_mut(&call) {
-                        settling.in_flight = true;
-                    }
+                let pending = PendingRequest::Read(*id, attachment.id);
+                let request = ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
+                    consumer: attachment.id,
+                });
+                if cx.send(attachment.conn, pending, request).is_err() {
+                    break;
                 }
-                Err(SendError::Full) => return,
-                Err(SendError::Refused(refusal)) => {
-                    self.settles.remove(&call);
-                    cx.finish(
-                        call,
-                        Err(Error::new(ErrorKind::InvalidArgument, refusal.to_string())),
-                    );
-                }
+                consumer.reads += 1;
             }
-        }
-    }
-
-    /// Stops waiting for a settlement. Returns whether `call` was one.
-    pub(super) fn stop_settlement(
-        &mut self,
-        cx: &mut Context,
-        call: CallId,
-        kind: ErrorKind,
-        reason: &str,
-    ) -> bool {
-        if let Some(settling) = self.settles.remove(&call) {
-            let effect = if settling.in_flight {
-                "the delivery may have been settled; settle it again to find out"
-            } else {
-                "this settlement was not sent"
-            };
-            cx.finish(call, Err(Error::new(kind, format!("{reason}: {effect}"))));
-            return true;
-        }
-        false
-    }
-
-    pub(super) fn expire_settlements(&mut self, cx: &mut Context) {
-        let expired: Vec<CallId> = self
-            .settles
-            .iter()
-            .filter(|(_, settling)| settling.deadline <= cx.now)
-            .map(|(call, _)| *call)
-            .collect();
-        for call in expired {
-            if let Some(settling) = self.settles.remove(&call) {
-                let error = if settling.in_flight {
-                    Error::new(
-                        ErrorKind::Uncertain,
-                        "the settlement was not answered in time; it may have been applied",
-                    )
-                } else {
-                    Error::new(
-                        ErrorKind::Transport,
-                        "the settlement could not be sent in time",
-                    )
-                };
-                cx.finish(call, Err(error));
-            }
-        }
-    }
-
-    /// Fails all pending settlements when the session closes.
-    pub(super) fn fail_settlements(&mut self, cx: &mut Context, error: &Error) {
-        for (call, settling) in std::mem::take(&mut self.settles) {
-            let (kind, effect) = if settling.in_flight {
-                (ErrorKind::Uncertain, "the delivery may be settled")
-            } else {
-                (ErrorKind::Rejected, "nothing was sent")
-            };
-            let message = format!("{effect}: {}", error.message);
-            cx.finish(call, Err(Error::new(kind, message)));
         }
     }
 }

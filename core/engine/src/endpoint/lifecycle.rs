@@ -108,7 +108,7 @@ impl Endpoints {
             );
             return true;
         }
-        if self.stop_settlement(cx, call, kind, reason) {
+        if self.settlements.stop(cx, call, kind, reason) {
             return true;
         }
         for endpoint in self.by_id.values_mut() {
@@ -118,6 +118,15 @@ impl Endpoints {
                     format!("{reason}: the endpoint will finish closing in the background");
                 cx.finish(call, Err(Error::new(kind, message)));
                 return true;
+            }
+            if let Some(reopening) = &mut endpoint.reopening {
+                if let Some(index) = reopening.calls.iter().position(|other| *other == call) {
+                    reopening.calls.remove(index);
+                    let domain = &endpoint.request.domain;
+                    let message = format!("{reason}: waiting for the domain {domain} to start");
+                    cx.finish(call, Err(Error::new(kind, message)));
+                    return true;
+                }
             }
             let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
             let message = match &mut endpoint.side {
@@ -175,10 +184,14 @@ impl Endpoints {
             (PendingRequest::Submit(id, submission), body) => {
                 self.on_submit_reply(cx, id, submission, body)?
             }
-            (PendingRequest::Read(id), body) => {
-                self.on_read_reply(cx, attachment.conn, id, body)?
+            (PendingRequest::Read(id, opened_by), body) => {
+                let attachment = AttachmentId {
+                    conn: attachment.conn,
+                    id: opened_by,
+                };
+                self.on_read_reply(cx, id, attachment, body)?
             }
-            (PendingRequest::Settle(call), body) => self.on_settle_reply(cx, call, body)?,
+            (PendingRequest::Settle(id), body) => self.settlements.on_reply(cx, id, body)?,
             // A busy server has not released the attachment, so retry (C-6).
             (PendingRequest::Close(id, _), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
@@ -339,6 +352,16 @@ impl Endpoints {
         body: ReplyBody,
     ) -> Result<(), Violation> {
         let reply = Self::parse_open_reply(role, body)?;
+        if self
+            .by_id
+            .get(&id)
+            .is_some_and(|endpoint| endpoint.reopening.is_some())
+        {
+            if reply.may_have_opened() {
+                self.release_orphan(cx, attachment, role);
+            }
+            return self.on_reopen_reply(cx, attachment, id, reply);
+        }
         let restoring = self
             .by_id
             .get_mut(&id)
@@ -391,7 +414,9 @@ impl Endpoints {
     /// Schedules another restoration attempt with backoff.
     pub(crate) fn on_restoration_refused(&mut self, cx: &mut Context, id: EndpointId) {
         if let Some(endpoint) = self.by_id.get_mut(&id) {
-            if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
+            if let Some(reopening) = &mut endpoint.reopening {
+                reopening.back_off(cx);
+            } else if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
                 let wait = endpoint.backoff.next(BACKGROUND_BACKOFF, cx.jitter);
                 endpoint.attach_state = AttachState::Interrupted { due: cx.now + wait };
             }
@@ -418,17 +443,15 @@ impl Endpoints {
                 let error = Error::new(kind, format!("nothing was opened: {text}"));
                 self.opens.remove(&call).map(|_| (call, error))
             }
-            PendingRequest::Settle(call) => {
-                let message = format!(
-                    "the reply was lost, and the delivery may have been settled: {text}; \
-                     otherwise it is redelivered with the same identity"
-                );
-                let error = Error::new(ErrorKind::Uncertain, message);
-                self.settles.remove(&call).map(|_| (call, error))
+            PendingRequest::Settle(id) => {
+                self.settlements.on_reply_lost(cx, id, text);
+                None
             }
             PendingRequest::Restore(id, _) => {
                 if let Some(endpoint) = self.by_id.get_mut(&id) {
-                    if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
+                    if let Some(reopening) = &mut endpoint.reopening {
+                        reopening.back_off(cx);
+                    } else if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
                         endpoint.attach_state = AttachState::Interrupted { due: cx.now };
                     }
                 }
@@ -501,18 +524,7 @@ impl Endpoints {
             }
         }
         if let Side::Consumer(consumer) = &mut endpoint.side {
-            consumer.reading = false;
-            consumer.ready = None;
-            let message = format!(
-                "the consumer's attachment ended ({reason}): earlier deliveries cannot be \
-                 settled and will be redelivered; continue reading"
-            );
-            // Report this once, to the oldest waiting call or else the next one. Other calls wait
-            // for the restoration.
-            match consumer.waiting.pop_front() {
-                None => consumer.interrupted = Some(message),
-                Some(call) => cx.finish(call, Err(Error::new(ErrorKind::Interrupted, message))),
-            }
+            consumer.interrupt(cx, reason);
         }
     }
 
@@ -557,6 +569,7 @@ impl Endpoints {
         error: &Error,
         message: &str,
     ) {
+        self.end_reopening(cx, id, &Err(error.clone()));
         let mut calls = Vec::new();
         let mut resolved = Vec::new();
         match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {
@@ -641,7 +654,7 @@ impl Endpoints {
                 cx.finish(call, Err(Error::new(ErrorKind::Transport, message)));
             }
         }
-        self.expire_settlements(cx);
+        self.settlements.expire(cx);
         let mut expired = Vec::new();
         for endpoint in self.by_id.values_mut() {
             match (&mut endpoint.side, endpoint.attach_state) {
@@ -680,6 +693,9 @@ impl Endpoints {
             if let Some(endpoint) = self.by_id.get_mut(&id) {
                 endpoint.attach_state = AttachState::Restoring(conn);
             }
+        }
+        if !self.send_reopens(cx, conn) {
+            return false;
         }
         let ready: Vec<CallId> = self
             .opens
@@ -721,12 +737,12 @@ impl Endpoints {
                 }
             }
             self.warn_overdue(cx, id);
-            self.read(cx, id);
             self.send_close(cx, id);
             self.forget_if_freed(cx, id);
         }
         self.ledgers.warn(cx);
         self.send_settlements(cx);
+        self.send_reads(cx);
     }
 
     fn send_close(&mut self, cx: &mut Context, id: EndpointId) {
@@ -760,6 +776,7 @@ impl Endpoints {
 
     pub(crate) fn close_all(&mut self, cx: &mut Context, reason: &str) {
         for id in self.by_id.keys().copied().collect::<Vec<_>>() {
+            self.end_reopening(cx, id, &Err(Error::new(ErrorKind::Closed, reason)));
             self.resolve_all(cx, id, Uncertainty::SessionLost, reason);
             self.on_closed(cx, id);
         }
@@ -778,11 +795,11 @@ impl Endpoints {
         for call in calls {
             cx.finish(call, Err(error.clone()));
         }
-        self.fail_settlements(cx, error);
+        self.settlements.fail_all(cx, error);
     }
 }
 
-enum OpenReply {
+pub(super) enum OpenReply {
     Accepted(Contract, ProducerAdmission),
     Refused(OpenRefusal, String),
     Rejected(RequestRejected),
@@ -800,7 +817,7 @@ impl OpenReply {
     }
 }
 
-fn open_request(role: Role, request: &OpenRequest) -> ClientRequest {
+pub(super) fn open_request(role: Role, request: &OpenRequest) -> ClientRequest {
     match role {
         Role::Producer => ClientRequest::OpenIngestorRequest(OpenIngestorRequest {
             domain: request.domain.clone(),

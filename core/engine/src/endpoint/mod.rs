@@ -10,10 +10,13 @@ use crate::time::{Instant, Wakeup};
 mod consumers;
 mod lifecycle;
 mod producers;
+mod reopening;
+mod settlements;
 mod state;
 
+use settlements::Settlements;
 pub(crate) use state::AttachmentId;
-use state::{AttachState, Endpoint, PendingOpen, PendingSettlement, Side};
+use state::{AttachState, Endpoint, PendingOpen, Side};
 
 /// A session's endpoints and their pending calls.
 #[derive(Debug, Default)]
@@ -21,7 +24,7 @@ pub(crate) struct Endpoints {
     next: u64,
     by_id: BTreeMap<EndpointId, Endpoint>,
     opens: BTreeMap<CallId, PendingOpen>,
-    settles: BTreeMap<CallId, PendingSettlement>,
+    settlements: Settlements,
     /// Orphaned attachments to close, each with its earliest send time.
     releases: Vec<(AttachmentId, Role, Instant)>,
     /// Backoff for releases that the server rejected as busy.
@@ -45,9 +48,10 @@ impl Endpoints {
     }
 
     pub(crate) fn any_interrupted(&self) -> bool {
-        self.by_id
-            .values()
-            .any(|endpoint| matches!(endpoint.attach_state, AttachState::Interrupted { .. }))
+        self.by_id.values().any(|endpoint| {
+            endpoint.reopening.is_some()
+                || matches!(endpoint.attach_state, AttachState::Interrupted { .. })
+        })
     }
 
     fn find(&self, attachment: AttachmentId) -> Option<EndpointId> {
@@ -66,12 +70,7 @@ impl Endpoints {
                 wakeup.at(open.due);
             }
         }
-        for settlement in self.settles.values() {
-            wakeup.at(settlement.deadline);
-            if !settlement.in_flight {
-                wakeup.at(settlement.due);
-            }
-        }
+        self.settlements.timers(wakeup);
         for (_, _, due) in &self.releases {
             wakeup.at(*due);
         }
@@ -82,6 +81,13 @@ impl Endpoints {
                     sent: false, due, ..
                 } => wakeup.at(due),
                 _ => {}
+            }
+            if let Some(due) = endpoint
+                .reopening
+                .as_ref()
+                .and_then(|reopening| reopening.due)
+            {
+                wakeup.at(due);
             }
             let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
             match &endpoint.side {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use nervix_wire::types::{ProducerAdmission, SubmissionRefusal};
 
+use super::consumers::Consumer;
+use super::reopening::Reopening;
 use crate::api::{
-    CallId, ConnId, Decision, Delivery, EndpointId, EndpointState, Error, ErrorKind, Role,
-    SubmissionOutcome, SubmissionResult, Uncertainty,
+    CallId, ConnId, EndpointState, Error, ErrorKind, Role, SubmissionOutcome, SubmissionResult,
+    Uncertainty,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::ledger::Ticket;
@@ -54,6 +56,7 @@ pub(super) struct Endpoint {
     pub(super) close_calls: Vec<CallId>,
     /// The host freed its handle.
     pub(super) freed: bool,
+    pub(super) reopening: Option<Reopening>,
     pub(super) side: Side,
 }
 
@@ -95,6 +98,7 @@ impl Endpoint {
             backoff: Backoff::default(),
             close_calls: Vec::new(),
             freed: false,
+            reopening: None,
             side,
         }
     }
@@ -121,7 +125,9 @@ impl Endpoint {
             Side::Producer(producer) => !producer.submits.is_empty(),
             Side::Consumer(consumer) => !consumer.waiting.is_empty(),
         };
-        waiting && matches!(self.attach_state, AttachState::Interrupted { .. })
+        let reopening = self.reopening.as_ref();
+        reopening.is_some_and(|reopening| !reopening.calls.is_empty())
+            || (waiting && matches!(self.attach_state, AttachState::Interrupted { .. }))
     }
 
     pub(super) fn state(&self) -> EndpointState {
@@ -434,59 +440,6 @@ impl Producer {
         if let Some(entry) = self.submissions.remove(&submission) {
             self.held_bytes = self.held_bytes.saturating_sub(entry.bytes);
         }
-    }
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Consumer {
-    /// A read is parked on the attachment.
-    pub(super) reading: bool,
-    /// The earliest time to retry a rejected read.
-    pub(super) due: Instant,
-    pub(super) backoff: Backoff,
-    pub(super) ready: Option<Delivery>,
-    /// One delivery is fetched before a call asks for it.
-    pub(super) prefetch: bool,
-    pub(super) waiting: VecDeque<CallId>,
-    /// An interruption that has yet to be reported to a caller.
-    pub(super) interrupted: Option<String>,
-}
-
-/// A pending settle call.
-#[derive(Debug)]
-pub(super) struct PendingSettlement {
-    pub(super) endpoint: EndpointId,
-    pub(super) attachment: AttachmentId,
-    pub(super) reference: [u8; 16],
-    pub(super) decision: Decision,
-    pub(super) deadline: Instant,
-    pub(super) due: Instant,
-    pub(super) backoff: Backoff,
-    pub(super) in_flight: bool,
-}
-
-impl Consumer {
-    pub(super) fn timers(&self, wakeup: &mut Wakeup) {
-        if self.needs_delivery() && !self.reading {
-            wakeup.at(self.due);
-        }
-    }
-
-    pub(super) fn needs_delivery(&self) -> bool {
-        !self.waiting.is_empty() || (self.prefetch && self.ready.is_none())
-    }
-
-    /// Removes a waiting call and returns its error message. The read stays in flight (EC-2).
-    pub(super) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
-        let index = self.waiting.iter().position(|other| *other == call)?;
-        self.waiting.remove(index);
-        Some(format!("{reason}: no delivery was taken"))
-    }
-
-    /// Drops the buffered delivery and removes all waiting calls.
-    pub(super) fn refuse(&mut self) -> Vec<CallId> {
-        self.ready = None;
-        std::mem::take(&mut self.waiting).into()
     }
 }
 

@@ -6,12 +6,13 @@ use nervix_wire::types::ProducerAdmission;
 
 use super::Engine;
 use crate::api::{
-    CallId, EndpointId, EndpointState, Error, ErrorKind, Now, Role, SubmissionOutcome,
+    CallId, Decision, Delivery, EndpointId, EndpointState, Error, ErrorKind, Now, Role,
+    SubmissionOutcome,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 
 impl Engine {
-    /// Returns the contract established at open, or `None` for an unknown endpoint.
+    /// Returns the current contract, or `None` for an unknown endpoint.
     pub fn endpoint_contract(&self, id: EndpointId) -> Option<Arc<Contract>> {
         self.endpoints.contract(id)
     }
@@ -55,8 +56,10 @@ impl Engine {
         released
     }
 
-    pub fn set_prefetch(&mut self, now: Now, id: EndpointId, prefetch: bool) {
-        self.endpoints.set_prefetch(id, prefetch);
+    /// Acknowledges a delivery without waiting. Any result but a confirmation is logged.
+    pub fn start_ack(&mut self, now: Now, delivery: &Delivery) {
+        let (endpoints, cx) = &mut self.endpoints(now);
+        endpoints.settle(cx, None, delivery, Decision::Ack);
         self.drive(now);
     }
 

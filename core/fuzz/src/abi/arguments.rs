@@ -537,7 +537,6 @@ impl Harness<'_> {
             },
             "generation" => self.generation,
             "key" => 1,
-            "prefetch" => self.one(u, &[1, 0])?,
             "nullable" | "sensitive" | "cast" => self.one(u, &[0, 1])?,
             "utc" | "event" | "target" | "center" => {
                 let now = std::time::SystemTime::UNIX_EPOCH

@@ -404,7 +404,10 @@ impl<'n> Harness<'n> {
         if part(5) && self.holds(Object::Delivery) {
             self.step("nx_delivery_ack", &[]);
             self.step("nx_producer_rejoin", &[]);
-            self.step("nxx_consumer_set_prefetch", &[]);
+            self.step("nxx_delivery_start_ack", &[]);
+            self.step("nxx_consumer_flush_acks", &[]);
+            self.step("nxx_consumer_reopen", &[]);
+            self.step("nxx_producer_reopen", &[]);
             self.step("nx_producer_submit", &[]);
         }
         if part(0) && self.holds(Object::Producer) && self.step("nx_session_next_event", &[]) {
