@@ -517,7 +517,7 @@ pub(crate) fn emitter(domain: &str, name: &str) -> EmitterOpened {
         ack_timeout_nanos: 1_000_000_000,
         retry_backoff_nanos: 100_000_000,
         retry_max_backoff_nanos: 400_000_000,
-        granted_batches: 4,
+        granted_batches: 1,
         granted_bytes: 4000,
         max_batch_bytes: 1000,
         max_batch_rows: 100,

@@ -22,6 +22,8 @@ pub(crate) struct ConnState {
     used: BTreeSet<u64>,
     /// Requests in flight.
     pub flights: BTreeMap<u64, ClientRequest>,
+    /// The credit in batches that each open of a consumer asked for.
+    consumer_credit: BTreeMap<u64, u32>,
     /// Subscriptions requested on this connection.
     pub requested_names: BTreeSet<String>,
     /// Subscriptions that must be restored before any command.
@@ -265,6 +267,11 @@ impl Invariants {
                 }
             }
             ClientRequest::OpenIngestorRequest(_) | ClientRequest::OpenEmitterRequest(_) => {
+                if let ClientRequest::OpenEmitterRequest(open) = &message.request {
+                    conn_state
+                        .consumer_credit
+                        .insert(id, open.max_outstanding_batches);
+                }
                 conn_state.allows(message);
                 conn_state.assert_restored(message);
             }
@@ -277,10 +284,10 @@ impl Invariants {
                 conn_state.binding.insert(id);
             }
             ClientRequest::ReadEmitterBatchRequest(read) => {
-                let parked = conn_state.flights.values().any(|flight| {
-                    matches!(flight, ClientRequest::ReadEmitterBatchRequest(other) if other == read)
-                });
-                assert!(!parked, "two reads of one consumer (EC-2)");
+                let is_same = |flight: &&ClientRequest| **flight == message.request;
+                let reads = conn_state.flights.values().filter(is_same).count();
+                let credit = conn_state.consumer_credit[&read.consumer];
+                assert!(reads < credit as usize, "more reads than credit (EC-2)");
             }
             ClientRequest::ChoiceLookupRequest(_)
             | ClientRequest::InspectTransactionRequest(_)

@@ -511,59 +511,21 @@ fn buffered_delivery_is_dropped_on_loss() {
     assert_eq!(harness.delivery(call).reference, sixteen(2));
 }
 
-// rule: EC-2, EC-5
-#[test]
-fn prefetch_holds_one_delivery() {
-    let (mut harness, conn, consumer, _) = consuming();
-    let now = harness.time();
-    harness.engine.set_prefetch(now, consumer, true);
-    harness.pass(0);
-    let (read, _) = harness.read(conn);
-    harness.reply(conn, read, delivery(1, 1));
-    harness.sends_nothing(conn);
-    let call = harness.call(Call::NextDelivery(consumer));
-    let first = harness.delivery(call);
-    assert_eq!(first.identity, sixteen(1));
-    harness.pass(0);
-    let (read, _) = harness.read(conn);
-    harness.reply(conn, read, delivery(2, 2));
-    // The prefetched delivery is dropped, and the gap is reported first.
-    harness.lose(conn);
-    let call = harness.call(Call::NextDelivery(consumer));
-    harness.fails(call, ErrorKind::Interrupted);
-}
-
 // rule: EC-5, B-16
 #[test]
-fn every_loss_is_reported() {
-    let (mut harness, conn, consumer, _) = consuming();
-    let mut conn = conn;
+fn each_attachment_reports_one_gap() {
+    let (mut harness, mut conn, consumer, _) = consuming();
     for round in 0..4 {
-        let (next, call, wire, _) = start_restore(&mut harness, conn, consumer);
+        let (next, call, mut open_id, _) = start_restore(&mut harness, conn, consumer);
         conn = next;
         if round == 2 {
-            // A loss during restoration is a gap too.
+            // No attachment existed, so no delivery was revoked.
             harness.lose(conn);
-            if !harness.is_waiting(call) {
-                harness.fails(call, ErrorKind::Interrupted);
-                let call = harness.call(Call::NextDelivery(consumer));
-                conn = harness.reconnected();
-                let (wire, _) = harness.open_emitter(conn);
-                harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
-                let (read, _) = harness.read(conn);
-                harness.reply(conn, read, delivery(round, round));
-                harness.delivery(call);
-                continue;
-            }
+            assert!(harness.is_waiting(call));
             conn = harness.reconnected();
-            let (wire, _) = harness.open_emitter(conn);
-            harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
-            let (read, _) = harness.read(conn);
-            harness.reply(conn, read, delivery(round, round));
-            harness.delivery(call);
-            continue;
+            (open_id, _) = harness.open_emitter(conn);
         }
-        harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+        harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
         let (read, _) = harness.read(conn);
         harness.reply(conn, read, delivery(round, round));
         harness.delivery(call);
@@ -964,4 +926,267 @@ fn short_lived_attachments_back_off() {
         }
     }
     assert!((30..200).contains(&opened), "{opened} in a minute");
+}
+
+// ---- reading ahead
+
+fn open_with_credit(harness: &mut Harness, conn: ConnId, batches: u32) -> EndpointId {
+    let call = harness.open(Role::Consumer, "e");
+    let (open_id, _) = harness.open_emitter(conn);
+    harness.reply(conn, open_id, opened_with_credit(batches));
+    harness.endpoint(call)
+}
+
+fn opened_with_credit(granted_batches: u32) -> ReplyBody {
+    consumer_opened(EmitterOpened {
+        granted_batches,
+        ..emitter("d", "e")
+    })
+}
+
+/// Returns the IDs of all requests sent, which must be reads.
+fn expect_reads(harness: &mut Harness, conn: ConnId) -> Vec<u64> {
+    let sent = harness.all_sent(conn);
+    assert!(sent
+        .iter()
+        .all(|message| matches!(message.request, ClientRequest::ReadEmitterBatchRequest(_))));
+    sent.iter().map(|message| message.request_id).collect()
+}
+
+// rule: EC-2
+#[test]
+fn reads_and_buffer_stay_within_credit() {
+    for credit in [1, 4] {
+        let (mut harness, conn) = Harness::connected();
+        let consumer = open_with_credit(&mut harness, conn, credit);
+        let first = harness.call(Call::NextDelivery(consumer));
+        // Attempts expire and are assigned again, so the server answers every read.
+        let mut answered = 0;
+        let mut reads = expect_reads(&mut harness, conn);
+        assert_eq!(reads.len(), credit as usize);
+        while !reads.is_empty() {
+            for read in reads {
+                answered += 1;
+                harness.reply(conn, read, delivery(answered, answered));
+            }
+            reads = expect_reads(&mut harness, conn);
+            assert!(answered <= 1 + u64::from(credit));
+        }
+        assert_eq!(answered, 1 + u64::from(credit));
+        harness.delivery(first);
+        for identity in 2..=answered {
+            let call = harness.call(Call::NextDelivery(consumer));
+            assert_eq!(expect_reads(&mut harness, conn).len(), 1);
+            assert_eq!(harness.delivery(call).identity, sixteen(identity));
+        }
+    }
+}
+
+// rule: EC-2, C-6
+#[test]
+fn reads_leave_slots_for_other_requests() {
+    let (mut harness, conn) = Harness::connected();
+    let mut first_reads = Vec::new();
+    for _ in 0..32 {
+        let consumer = open_with_credit(&mut harness, conn, 1024);
+        let call = harness.call(Call::NextDelivery(consumer));
+        first_reads.push((call, expect_reads(&mut harness, conn)[0]));
+    }
+    let (call, read) = first_reads[31];
+    harness.reply(conn, read, delivery(1, 1));
+    let delivery = harness.delivery(call);
+    harness.settle(&delivery, Decision::Ack);
+    harness.settlement(conn);
+    harness.execute("CREATE SCHEMA a (b I64);");
+    harness.command(conn);
+}
+
+// rule: EC-3, EC-6
+#[test]
+fn late_reads_do_not_reach_the_next_attachment() {
+    let (mut harness, conn) = Harness::connected();
+    let consumer = open_with_credit(&mut harness, conn, 3);
+    harness.pass(2 * SEC);
+    let call = harness.call(Call::NextDelivery(consumer));
+    let old_reads = expect_reads(&mut harness, conn);
+    harness.reply(conn, old_reads[0], consumer_ended());
+    harness.fails(call, ErrorKind::Interrupted);
+    let (open_id, _) = harness.open_emitter(conn);
+    harness.reply(conn, open_id, opened_with_credit(3));
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.reply(conn, old_reads[1], delivery(1, 1));
+    harness.reply(conn, old_reads[2], consumer_ended());
+    assert!(harness.is_waiting(call));
+    assert_eq!(expect_reads(&mut harness, conn).len(), 3);
+}
+
+// ---- background acknowledgements
+
+fn warnings(harness: &mut Harness) -> Vec<String> {
+    let records = harness.engine.take_records().into_iter();
+    records
+        .filter(|record| record.message.contains("not acknowledged"))
+        .map(|record| record.message)
+        .collect()
+}
+
+// rule: EC-4
+#[test]
+fn refused_background_ack_is_logged_and_counted() {
+    let (mut harness, conn, consumer, _) = consuming();
+    for (answer, logged) in [
+        (EmitterSettlement::Confirmed, 0),
+        (EmitterSettlement::StaleReference, 1),
+    ] {
+        let delivery = harness.deliver(conn, consumer, 1, 1);
+        harness.start_ack(&delivery);
+        let (id, _) = harness.settlement(conn);
+        harness.reply(conn, id, settled(answer));
+        let warnings = warnings(&mut harness);
+        assert_eq!(warnings.len(), logged);
+        assert!(warnings
+            .iter()
+            .all(|text| text.contains("ACK TIMEOUT of 1s")));
+    }
+    let counts = harness.engine.counts();
+    assert_eq!((counts.settlements, counts.settlements_stale), (2, 1));
+}
+
+// rule: EC-4, C-8
+#[test]
+fn flush_waits_for_earlier_acks_only() {
+    let (mut harness, conn, consumer, _) = consuming();
+    let [first, second] = [1, 2].map(|number| harness.deliver(conn, consumer, number, number));
+    harness.start_ack(&first);
+    let (id, _) = harness.settlement(conn);
+    let [flush, stopped] = [(); 2].map(|()| harness.call(Call::FlushAcks(consumer)));
+    harness.start_ack(&second);
+    harness.settlement(conn);
+    harness.stop(stopped, Stop::Deadline);
+    let error = harness.fails(stopped, ErrorKind::Deadline);
+    assert!(error.message.contains("1 acknowledgement is unconfirmed"));
+    harness.reply(conn, id, rejected(RequestRejection::ServerBusy));
+    harness.pass(SEC);
+    assert!(harness.is_waiting(flush));
+    let (id, request) = harness.settlement(conn);
+    assert_eq!(request.reference, sixteen(1));
+    harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+    assert!(matches!(
+        harness.result(flush),
+        Ok(CallResult::Acknowledged)
+    ));
+}
+
+// rule: EC-6
+#[test]
+fn every_end_of_a_background_ack_is_logged() {
+    let ends: [fn(&mut Harness, ConnId); 3] = [
+        |harness, conn| harness.lose(conn),
+        |harness, _| harness.shut_down(),
+        |harness, _| harness.pass(2 * REQUEST_TIMEOUT),
+    ];
+    for end in ends {
+        let (mut harness, conn, consumer, _) = consuming();
+        let delivery = harness.deliver(conn, consumer, 1, 1);
+        harness.start_ack(&delivery);
+        let flush = harness.call(Call::FlushAcks(consumer));
+        end(&mut harness, conn);
+        assert!(matches!(
+            harness.result(flush),
+            Ok(CallResult::Acknowledged)
+        ));
+        assert_eq!(warnings(&mut harness).len(), 1);
+    }
+}
+
+// ---- reopening
+
+/// Returns a consumer whose domain was stopped, with two calls that wait for its first attempt.
+fn reopening() -> (Harness, ConnId, EndpointId, [CallId; 2], u64) {
+    let (mut harness, conn, consumer, _) = consuming();
+    let (conn, call, open_id, _) = start_restore(&mut harness, conn, consumer);
+    harness.reply(
+        conn,
+        open_id,
+        consumer_refused(EmitterOpenRefusal::DomainStopped),
+    );
+    harness.fails(call, ErrorKind::ReopenRequired);
+    let calls = [(); 2].map(|()| harness.call(Call::Reopen(consumer)));
+    harness.pass(MS);
+    let (open_id, _) = harness.open_emitter(conn);
+    harness.sends_nothing(conn);
+    (harness, conn, consumer, calls, open_id)
+}
+
+// rule: B-16
+#[test]
+fn reopen_outlasts_refusals_and_outages() {
+    let (mut harness, conn, consumer, [call, stopped], mut open_id) = reopening();
+    harness.stop(stopped, Stop::Deadline);
+    harness.fails(stopped, ErrorKind::Deadline);
+    for refusal in [
+        EmitterOpenRefusal::DomainStopped,
+        EmitterOpenRefusal::EndpointUnavailable,
+    ] {
+        harness.reply(conn, open_id, consumer_refused(refusal));
+        harness.sends_nothing(conn);
+        harness.pass(SEC);
+        (open_id, _) = harness.open_emitter(conn);
+    }
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    harness.pass(SEC);
+    let (open_id, _) = harness.open_emitter(conn);
+    assert!(harness.is_waiting(call));
+    harness.reply(
+        conn,
+        open_id,
+        consumer_opened(EmitterOpened {
+            generation: 8,
+            ..emitter("d", "e")
+        }),
+    );
+    assert!(matches!(harness.result(call), Ok(CallResult::Reopened)));
+    assert_eq!(
+        harness
+            .engine
+            .endpoint_contract(consumer)
+            .unwrap()
+            .generation,
+        8
+    );
+    harness.deliver(conn, consumer, 1, 1);
+}
+
+// rule: B-16
+#[test]
+fn reopen_ends_if_the_fields_changed() {
+    let (mut harness, conn, consumer, calls, open_id) = reopening();
+    harness.reply(
+        conn,
+        open_id,
+        consumer_refused(EmitterOpenRefusal::SchemaMismatch),
+    );
+    let late_call = harness.call(Call::Reopen(consumer));
+    for call in calls.into_iter().chain([late_call]) {
+        harness.fails(call, ErrorKind::ReopenRequired);
+    }
+    assert_reopen_required(&mut harness, consumer, ReopenReason::SchemaChanged);
+    assert_eq!(harness.quiet(conn, 5 * SEC), []);
+}
+
+// rule: EC-6, B-16
+#[test]
+fn close_wins_over_reopen() {
+    let (mut harness, conn, consumer, calls, open_id) = reopening();
+    harness.call(Call::Close(consumer));
+    for call in calls {
+        harness.fails(call, ErrorKind::Closed);
+    }
+    harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
+    assert_eq!(closes(&harness.all_sent(conn), open_id), 1);
+    assert_eq!(
+        harness.engine.endpoint_state(consumer),
+        EndpointState::Closed
+    );
 }

@@ -26,6 +26,8 @@ pub(crate) struct Harness {
     pub now: u64,
     pub watch: Invariants,
     sent: BTreeMap<ConnId, VecDeque<ClientMessage>>,
+    /// Reads that were sent ahead of the next call. `delivery` moves them here from `sent`.
+    reads_ahead: BTreeMap<ConnId, VecDeque<ClientMessage>>,
     opens: VecDeque<(ConnId, String)>,
     /// Archive steps that were started.
     pub steps: VecDeque<(ConnId, ArchiveStep)>,
@@ -93,6 +95,7 @@ impl Harness {
             now: 5 * SEC,
             watch: Invariants::default(),
             sent: BTreeMap::new(),
+            reads_ahead: BTreeMap::new(),
             opens: VecDeque::new(),
             steps: VecDeque::new(),
             given_up: Vec::new(),
@@ -605,7 +608,8 @@ impl Harness {
     }
 
     pub(crate) fn read(&mut self, conn: ConnId) -> (u64, u64) {
-        let message = self.sent(conn);
+        let ahead = self.reads_ahead.entry(conn).or_default().pop_front();
+        let message = ahead.unwrap_or_else(|| self.sent(conn));
         match message.request {
             ClientRequest::ReadEmitterBatchRequest(read) => (message.request_id, read.consumer),
             other => panic!("{other:?}"),
@@ -613,6 +617,13 @@ impl Harness {
     }
 
     pub(crate) fn delivery(&mut self, call: CallId) -> Delivery {
+        for (conn, sent) in &mut self.sent {
+            let (reads, rest): (VecDeque<_>, _) = sent.drain(..).partition(|message| {
+                matches!(message.request, ClientRequest::ReadEmitterBatchRequest(_))
+            });
+            *sent = rest;
+            self.reads_ahead.entry(*conn).or_default().extend(reads);
+        }
         match self.result(call) {
             Ok(CallResult::Delivery(delivery)) => delivery,
             other => panic!("{other:?}"),
@@ -635,6 +646,11 @@ impl Harness {
 
     pub(crate) fn settle(&mut self, delivery: &Delivery, decision: Decision) -> CallId {
         self.call(Call::Settle(delivery.clone(), decision))
+    }
+
+    pub(crate) fn start_ack(&mut self, delivery: &Delivery) {
+        self.engine.start_ack(self.time(), delivery);
+        self.pump();
     }
 
     pub(crate) fn settlement(&mut self, conn: ConnId) -> (u64, SettleEmitterBatchRequest) {

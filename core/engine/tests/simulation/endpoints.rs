@@ -33,7 +33,10 @@ pub(crate) enum Side {
         outstanding: BTreeMap<u64, u64>,
     },
     Consumer {
-        parked: Option<u64>,
+        credit: usize,
+        reads: VecDeque<u64>,
+        /// Attempts that no read has taken. One that expires stays here.
+        unread: VecDeque<ReplyBody>,
         /// The identity of each unsettled attempt, by its reference.
         unsettled: BTreeMap<u64, u64>,
         settled: BTreeSet<u64>,
@@ -61,6 +64,8 @@ pub(crate) struct Endpoints {
     pub acknowledged: BTreeSet<u64>,
     /// The attachment that each reference came through.
     pub references: HashMap<u64, (ConnId, u64)>,
+    /// The references whose ACK timeout expired.
+    pub expired: BTreeSet<u64>,
     next: u64,
 }
 
@@ -164,7 +169,9 @@ impl World {
                     None => {
                         let (generation, contract) = self.cluster.contract(&open.emitter);
                         let side = Side::Consumer {
-                            parked: None,
+                            credit: open.max_outstanding_batches as usize,
+                            reads: VecDeque::new(),
+                            unread: VecDeque::new(),
                             unsettled: BTreeMap::new(),
                             settled: BTreeSet::new(),
                         };
@@ -180,17 +187,17 @@ impl World {
                     }
                 };
                 self.reply(conn, id, body);
+                self.serve_reads(&open.emitter);
             }
             ClientRequest::SubmitBatchRequest(submit) => self.receive_batch(conn, id, submit),
             ClientRequest::ReadEmitterBatchRequest(read) => {
                 match self.attachment(conn, read.consumer) {
                     Some(Attachment {
                         name,
-                        side: Side::Consumer { parked, .. },
+                        side: Side::Consumer { reads, .. },
                         ..
                     }) => {
-                        assert!(parked.is_none(), "two parked reads (EC-2)");
-                        *parked = Some(id);
+                        reads.push_back(id);
                         let name = name.clone();
                         self.serve_reads(&name);
                     }
@@ -218,13 +225,14 @@ impl World {
                     .and_then(|session| session.endpoints.remove(&close.consumer));
                 let disposition = match was_open {
                     Some(attachment) => {
-                        if let Side::Consumer {
-                            parked: Some(read), ..
-                        } = &attachment.side
-                        {
-                            self.reply(conn, *read, consumer_ended());
+                        if let Side::Consumer { reads, .. } = &attachment.side {
+                            for read in reads {
+                                self.reply(conn, *read, consumer_ended());
+                            }
                         }
+                        let name = attachment.name.clone();
                         self.cluster.requeue(attachment);
+                        self.serve_reads(&name);
                         EmitterCloseDisposition::Closed
                     }
                     None => EmitterCloseDisposition::NotOpen,
@@ -416,34 +424,49 @@ impl World {
         EmitterSettlement::Confirmed
     }
 
-    /// Delivers to the reads that are parked.
+    /// Assigns batches in turn to the consumers with free credit, whether or not they read. Then
+    /// answers each consumer's reads in order.
     pub(crate) fn serve_reads(&mut self, name: &str) {
+        let endpoints = &mut self.cluster.endpoints;
+        let queue = endpoints.queues.entry(name.to_owned()).or_default();
         let mut answers = Vec::new();
-        for (conn, session) in &mut self.cluster.sessions {
-            for (wire, attachment) in &mut session.endpoints {
-                let Side::Consumer {
-                    parked, unsettled, ..
-                } = &mut attachment.side
-                else {
-                    continue;
-                };
-                if attachment.name != name || parked.is_none() || unsettled.len() >= 3 {
-                    continue;
+        loop {
+            let waiting = queue.len();
+            for (conn, session) in &mut self.cluster.sessions {
+                for (wire, attachment) in &mut session.endpoints {
+                    let Side::Consumer {
+                        credit,
+                        reads,
+                        unread,
+                        unsettled,
+                        ..
+                    } = &mut attachment.side
+                    else {
+                        continue;
+                    };
+                    if attachment.name != name {
+                        continue;
+                    }
+                    if unsettled.len() < *credit {
+                        if let Some(identity) = queue.pop_front() {
+                            endpoints.next += 1;
+                            let reference = endpoints.next;
+                            endpoints.references.insert(reference, (*conn, *wire));
+                            unsettled.insert(reference, identity);
+                            unread.push_back(delivery(identity, reference));
+                        }
+                    }
+                    let count = reads.len().min(unread.len());
+                    let replies = reads.drain(..count).zip(unread.drain(..count));
+                    answers.extend(replies.map(|(read, body)| (*conn, read, body)));
                 }
-                let endpoints = &mut self.cluster.endpoints;
-                let queue = endpoints.queues.entry(name.to_owned()).or_default();
-                let Some(identity) = queue.pop_front() else {
-                    continue;
-                };
-                endpoints.next += 1;
-                let reference = endpoints.next;
-                endpoints.references.insert(reference, (*conn, *wire));
-                unsettled.insert(reference, identity);
-                answers.push((*conn, parked.take().unwrap(), identity, reference));
+            }
+            if queue.len() == waiting {
+                break;
             }
         }
-        for (conn, read, identity, reference) in answers {
-            self.reply(conn, read, delivery(identity, reference));
+        for (conn, read, body) in answers {
+            self.reply(conn, read, body);
         }
     }
 
@@ -510,8 +533,8 @@ impl World {
                     self.reply(conn, close, producer_not_open());
                 }
             }
-            Side::Consumer { parked, .. } => {
-                if let Some(read) = parked {
+            Side::Consumer { reads, .. } => {
+                for read in reads {
                     self.reply(conn, *read, consumer_ended());
                 }
             }
@@ -570,7 +593,8 @@ impl World {
                     ..
                 }) = self.attachment(conn, wire)
                 {
-                    if let Some((_, identity)) = unsettled.pop_first() {
+                    if let Some((reference, identity)) = unsettled.pop_first() {
+                        self.cluster.endpoints.expired.insert(reference);
                         let queue = self.cluster.endpoints.queues.entry(name.clone());
                         queue.or_default().push_front(identity);
                         self.serve_reads(&name);

@@ -312,6 +312,10 @@ impl World {
         } else {
             worker.deliveries.swap_remove(at)
         };
+        if self.rng.chance(30.0) {
+            self.engine.start_ack(self.time(), &delivery);
+            return self.pump();
+        }
         let decision = match self.rng.within(0, 10) {
             0 | 1 => Decision::Retry,
             2 => Decision::Reject("unfit".into()),
@@ -333,7 +337,7 @@ impl World {
                     domain: "d0".into(),
                     endpoint: name.clone(),
                     fields: numbers().fields,
-                    batches: 3,
+                    batches: if name == "e0" { 1 } else { 3 },
                     bytes: 700,
                 },
             ),
@@ -431,7 +435,8 @@ impl World {
                 worker.last = Some(attachment);
                 assert!(self.cluster.endpoints.produced[&worker.name].contains(&identity));
                 assert!(
-                    !self.workers.confirmed.contains(&identity),
+                    !self.workers.confirmed.contains(&identity)
+                        || self.cluster.endpoints.expired.contains(&reference),
                     "delivered again after a confirmed settlement"
                 );
                 assert_eq!(delivery.batch, content(identity));
