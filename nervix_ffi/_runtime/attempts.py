@@ -16,6 +16,9 @@ class AttemptCounter:
         self._capacity = capacity
         self._counts: OrderedDict[Hashable, int] = OrderedDict()
 
+    def __len__(self) -> int:
+        return len(self._counts)
+
     def add(self, key: Hashable) -> int:
         """Count a failure and return the key's total."""
         count = self._counts[key] = self._counts.pop(key, 0) + 1

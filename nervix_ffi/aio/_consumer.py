@@ -7,15 +7,16 @@ import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast
 
 from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
+from nervix_ffi._data.times import Timestamp
 from nervix_ffi._enum import enum_or_int
-from nervix_ffi._native.deadline import CancelToken, Deadline
+from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
@@ -24,12 +25,13 @@ from nervix_ffi._runtime.attempts import FAILED_ATTEMPTS
 from nervix_ffi._runtime.concurrency import CallbackKindError
 from nervix_ffi.aio._concurrency import call_handler, check_callback
 from nervix_ffi.aio._endpoint import Endpoint
-from nervix_ffi.aio._stream import Source, Stream
+from nervix_ffi.aio._stream import CallIterator, Source, Stream
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.enums import Settlement
+from nervix_ffi.enums import EndpointState, Settlement
 from nervix_ffi.errors import (
     CancelledError,
     ClosedError,
+    DeadlineError,
     Error,
     InterruptedReadError,
     InvalidArgumentError,
@@ -37,14 +39,21 @@ from nervix_ffi.errors import (
     ReopenRequiredError,
     SettlementFailed,
     TransportError,
+    TypeMismatchError,
     UncertainError,
 )
 
 if TYPE_CHECKING:
+    from nervix_ffi._data.schema import Schema
     from nervix_ffi._ffi import CData
 
 #: How long a block that raised waits for the server to confirm its retry.
 EXIT_RETRY_TIMEOUT_S = 1.0
+
+#: How long a run that raised waits for the server to confirm its acknowledgements.
+FAILED_RUN_FLUSH_TIMEOUT_S = 2.0
+
+_CAN_PIPELINE = has_extension("nxx_delivery_start_ack")
 
 _Method = TypeVar("_Method", bound=Callable[..., object])
 
@@ -81,19 +90,12 @@ class Consumer(Endpoint, Stream["Delivery"]):
         pointer: CData,
         *,
         settle: Literal["manual", "auto"],
-        prefetch: bool,
         reopen: bool,
     ) -> None:
         self._deliveries = Source[Delivery]("nx_delivery", lib.nx_delivery_release)
         self._auto_settle = settle == "auto"
-        self._prefetch = prefetch
         self._stop = CancelToken()
         super().__init__(session, domain, name, pointer, reopen=reopen)
-
-    def _attach(self, handle: Handle) -> None:
-        if self._prefetch:
-            lib.nxx_consumer_set_prefetch(handle.pointer, True)
-        super()._attach(handle)
 
     async def __aenter__(self) -> Consumer:
         return self
@@ -109,13 +111,22 @@ class Consumer(Endpoint, Stream["Delivery"]):
         return self
 
     async def __anext__(self) -> Delivery:
-        while not self._stop.triggered:
-            try:  # Not `suppress`: Ctrl-C in its __exit__ would lose the delivery.
-                if (delivery := await self._wait(Deadline(None, self._stop))) is not None:
-                    return delivery
-            except (InterruptedReadError, CancelledError):
-                continue
-        raise StopAsyncIteration
+        if (delivery := await self._wait_across_gaps(None)) is None:
+            raise StopAsyncIteration
+        return delivery
+
+    def deliveries(self, *, idle_timeout: float | None = None) -> AsyncIterator[Delivery]:
+        """Iterate over the deliveries like the consumer itself, but end when none are left.
+
+        Args:
+            idle_timeout: End after waiting this many seconds for a delivery. None waits forever.
+
+        Returns:
+            An iterator. If the timeout expires while the consumer is disconnected, it raises
+            DeadlineError instead of ending, because batches may be waiting.
+        """
+        Deadline(idle_timeout, None)  # Validates it.
+        return CallIterator(partial(self._wait_across_gaps, idle_timeout))
 
     async def run(
         self,
@@ -123,10 +134,14 @@ class Consumer(Endpoint, Stream["Delivery"]):
         *,
         on_error: Literal["raise", "retry", "reject"] = "raise",
         max_attempts: int | None = None,
+        idle_timeout: float | None = None,
     ) -> None:
         """Call a handler with each delivery, until ``stop`` or ``close``.
 
-        A delivery is acknowledged when the handler returns, unless the handler settled it.
+        A delivery is acknowledged when the handler returns, unless the handler settled it. With
+        a credit above one batch, the next handler starts while the confirmation is on its way: a
+        refusal is logged when it arrives, and ``run`` returns once all have arrived. After an
+        exception it waits 2 seconds at most, and logs the number of those still unconfirmed.
 
         Args:
             handler: A function that takes a Delivery; a coroutine function in the asyncio API.
@@ -135,9 +150,11 @@ class Consumer(Endpoint, Stream["Delivery"]):
                 continues. ``"reject"`` does the same, but rejects the batch on the last attempt.
             max_attempts: The number of attempts for ``"reject"``, 3 by default. They are counted
                 by identity in this process, for the 10,000 batches that failed most recently.
+            idle_timeout: Return after waiting this many seconds for a delivery, as ``deliveries``.
 
         Raises:
             TypeError: The handler is of the wrong kind. The delivery was not acknowledged.
+            TypeMismatchError: The handler's model does not match the schema, whatever ``on_error``.
             ReopenRequiredError: The domain was stopped, or the emitter changed.
         """
         check_callback(handler, "handler")
@@ -149,21 +166,59 @@ class Consumer(Endpoint, Stream["Delivery"]):
             raise InvalidArgumentError(
                 "max_attempts must be 1 or more, and needs on_error='reject'"
             )
-        async for delivery in self:
-            delivery._on_exit = "ack"
-            key = self.domain, self.name, delivery.identity
-            async with delivery:
-                try:
-                    await call_handler(handler, delivery)
-                except Exception as error:
-                    if on_error == "raise" or isinstance(error, CallbackKindError):
-                        raise
-                    attempt = FAILED_ATTEMPTS.add(key)
-                    is_last = on_error == "reject" and attempt >= (max_attempts or 3)
-                    await delivery._settle_failure(error, attempt, reject=is_last)
-                else:
-                    if delivery._on_exit == "ack":
-                        FAILED_ATTEMPTS.discard(key)
+        pipelined = _CAN_PIPELINE and self.grant.batches > 1
+        try:
+            # A handle of its own, because `close` must not end the wait for the confirmations.
+            handle = Handle(self._kind, self._handle.pointer, self._handle.log)
+        except ClosedError:
+            return
+        flush_timeout: float | None = FAILED_RUN_FLUSH_TIMEOUT_S
+        try:
+            async for delivery in self.deliveries(idle_timeout=idle_timeout):
+                delivery._on_exit = "ack"
+                delivery._pipelined = pipelined
+                async with delivery:
+                    await self._handle_delivery(handler, delivery, on_error, max_attempts or 3)
+            flush_timeout = None
+        finally:
+            try:
+                if pipelined:
+                    await self._flush_acks(handle, flush_timeout)
+            finally:
+                handle.close()
+
+    async def _handle_delivery(
+        self,
+        handler: Callable[[Delivery], Awaitable[object]],
+        delivery: Delivery,
+        on_error: str,
+        max_attempts: int,
+    ) -> None:
+        """Call the handler, and apply the error policy."""
+        try:
+            await call_handler(handler, delivery)
+        except (CallbackKindError, TypeMismatchError):
+            raise  # Every batch would fail alike, so the fault is not this one's.
+        except Exception as error:
+            if on_error == "raise":
+                raise
+            attempt = FAILED_ATTEMPTS.add((self.domain, self.name, delivery.identity))
+            is_last = on_error == "reject" and attempt >= max_attempts
+            await delivery._settle_failure(error, attempt, reject=is_last)
+        else:
+            if FAILED_ATTEMPTS and delivery._on_exit == "ack":
+                FAILED_ATTEMPTS.discard((self.domain, self.name, delivery.identity))
+
+    async def _flush_acks(self, handle: Handle, timeout: float | None) -> None:
+        """Wait for the pipelined acknowledgements, and log those that stay unconfirmed."""
+        try:
+            await wait(handle, lib.nxx_consumer_flush_acks, Deadline(timeout, None), TOKEN)
+        except Error as error:
+            logger.warning("the run of %r ended: %s", self, error)
+        except BaseException:  # Interrupted. Report the rest without waiting.
+            if timeout != 0:
+                await self._flush_acks(handle, 0)
+            raise
 
     def stop(self) -> None:
         """End ``run`` and every loop over this consumer after the current delivery.
@@ -191,6 +246,19 @@ class Consumer(Endpoint, Stream["Delivery"]):
         deadline = Deadline(timeout, cancel)
         self.stop()
         await self._close(deadline)
+
+    async def _wait_across_gaps(self, idle_timeout: float | None) -> Delivery | None:
+        deadline = Deadline(idle_timeout, self._stop, MIN_WAIT_S)
+        while not self._stop.triggered:
+            try:  # Not `suppress`: Ctrl-C in its __exit__ would lose the delivery.
+                return await self._wait(deadline)
+            except (InterruptedReadError, CancelledError):
+                continue
+            except DeadlineError:
+                if self.state != EndpointState.ACTIVE and not self._stop.triggered:
+                    raise
+                break
+        return None
 
     async def _wait(self, deadline: Deadline) -> Delivery | None:
         try:
@@ -222,6 +290,23 @@ def _prevents_ack(method: _Method) -> _Method:
     return cast(_Method, wrapper)
 
 
+class _Metadata(NamedTuple):
+    identity: bytes
+    reference: bytes
+    source_relay: str
+    branch_fingerprint: bytes | None
+    execution_now: Timestamp
+
+
+def _read_metadata(pointer: CData) -> _Metadata:
+    [identity] = call_with_outputs(lib.nx_delivery_identity, pointer, out="bytes")
+    [reference] = call_with_outputs(lib.nx_delivery_reference, pointer, out="bytes")
+    [relay] = call_with_outputs(lib.nx_delivery_source_relay, pointer, out="text")
+    fingerprint = call_with_outputs(lib.nx_delivery_branch_fingerprint, pointer, out="bytes")
+    now = Timestamp(lib.nx_delivery_execution_now(pointer))
+    return _Metadata(identity, reference, relay, fingerprint[0] if fingerprint else None, now)
+
+
 class Delivery(Table, RowContainer):
     """One attempt to deliver a batch. Settle it with ``ack``, ``retry`` or ``reject``.
 
@@ -237,18 +322,15 @@ class Delivery(Table, RowContainer):
 
     Attributes:
         consumer: The consumer that received it.
-        identity: 16 bytes that stay the same on redelivery. Use them to make effects idempotent
-            (Client manual, B-15).
-        reference: 16 bytes that identify this attempt.
-        source_relay: The relay that the rows came from.
-        branch_fingerprint: 32 bytes that identify the relay's branch, or None if it is unbranched.
-        execution_now: The domain time when the batch was built, in nanoseconds.
-        settlement: The server's reply to the settlement, or None before it.
+        settlement: The server's reply to the settlement. None before it, and after an
+            acknowledgement that ``run`` has pipelined.
     """
 
     _unsettled = False
     #: How many blocks the delivery is in. ``run`` has one around its handler.
     _depth = 0
+    #: Whether the outermost block acknowledges it without waiting.
+    _pipelined = False
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
@@ -258,17 +340,45 @@ class Delivery(Table, RowContainer):
         #: How the end of a block that did not raise settles the delivery.
         self._on_exit: Literal["ack", "retry"] | None = "ack" if consumer._auto_settle else None
         self.settlement: Settlement | int | None = None
-        self.identity: bytes = call_with_outputs(lib.nx_delivery_identity, pointer, out="bytes")[0]
-        self.reference: bytes = call_with_outputs(lib.nx_delivery_reference, pointer, out="bytes")[
-            0
-        ]
-        self.source_relay: str = call_with_outputs(
-            lib.nx_delivery_source_relay, pointer, out="text"
-        )[0]
-        fingerprint = call_with_outputs(lib.nx_delivery_branch_fingerprint, pointer, out="bytes")
-        self.branch_fingerprint: bytes | None = fingerprint[0] if fingerprint else None
-        self.execution_now = int(lib.nx_delivery_execution_now(pointer))
+        #: The native delivery until its attributes are read, which most handlers never do.
+        self._source: CData | _Metadata = pointer
         self._count = int(lib.nx_delivery_members(pointer))
+
+    @property
+    def schema(self) -> Schema:
+        """The fields of the rows."""
+        return self.consumer.schema
+
+    @property
+    def identity(self) -> bytes:
+        """16 bytes that stay the same on redelivery, to make effects idempotent (manual, B-15)."""
+        return self._metadata().identity
+
+    @property
+    def reference(self) -> bytes:
+        """16 bytes that identify this attempt."""
+        return self._metadata().reference
+
+    @property
+    def source_relay(self) -> str:
+        """The relay that the rows came from."""
+        return self._metadata().source_relay
+
+    @property
+    def branch_fingerprint(self) -> bytes | None:
+        """32 bytes that identify the relay's branch, or None if it is unbranched."""
+        return self._metadata().branch_fingerprint
+
+    @property
+    def execution_now(self) -> Timestamp:
+        """The domain time when the batch was built."""
+        return self._metadata().execution_now
+
+    def _metadata(self) -> _Metadata:
+        source = self._source
+        if not isinstance(source, _Metadata):
+            source = self._source = _read_metadata(source)
+        return source
 
     def __reduce__(self) -> str:
         refuse_pickling("delivery", COPY_ROWS)
@@ -295,11 +405,13 @@ class Delivery(Table, RowContainer):
         try:
             if self._on_exit is None or not self._unsettled:
                 return
-            if kind is None and self._on_exit == "ack":
-                await self.ack()
-            else:
+            if kind is not None or self._on_exit != "ack":
                 with suppress(Error):  # Without the retry it is redelivered too, only later.
                     await self.retry(timeout=EXIT_RETRY_TIMEOUT_S)
+            elif self._pipelined and not self._depth:
+                check(lib.nxx_delivery_start_ack(self._handle.pointer))
+            else:
+                await self.ack()
         except BaseException as error:
             logger.warning("%r was not acknowledged, and may be redelivered: %r", self, error)
             if not isinstance(error, _UNCONFIRMED):
@@ -321,6 +433,8 @@ class Delivery(Table, RowContainer):
         """Release the delivery. If it is unsettled, it is redelivered after the ACK TIMEOUT."""
         self._unsettled = False
         self._handle.close()
+        if not library().bundled:  # There, a native delivery may keep its session connected.
+            self._metadata()
 
     def batch(self) -> Batch:
         """Decode the rows.
@@ -436,9 +550,22 @@ class Delivery(Table, RowContainer):
         self._unsettled = False
         self.settlement = enum_or_int(Settlement, int(out_ptr[0]))
         if check and self.settlement != Settlement.CONFIRMED:
-            raise SettlementFailed(
+            message = (
                 f"{self!r} was not settled: {self.settlement}. "
-                "It is redelivered unless it was settled before",
-                self.settlement,
+                "It is redelivered unless it was settled before"
             )
+            if self.settlement == Settlement.STALE_REFERENCE:
+                message += f". {self._explain_stale()}"
+            raise SettlementFailed(message, self.settlement)
         return self.settlement
+
+    def _explain_stale(self) -> str:
+        seconds = self.consumer.policy.ack_timeout_ns / 1e9
+        cause = f"The emitter's ACK TIMEOUT of {seconds:g} s has probably expired"
+        credit = self.consumer.grant.batches
+        if credit == 1:
+            return f"{cause}: raise it, or use smaller batches"
+        return (
+            f"{cause}. It also runs while a batch waits for its handler, so lower "
+            f"credit_batches from {credit}, or raise the timeout"
+        )

@@ -2,56 +2,36 @@
 
 from __future__ import annotations
 
-import threading
+import random
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
 from nervix_ffi._enum import enum_or_int
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.contract import AckPolicy, Grant
 from nervix_ffi._text import printable_name
-from nervix_ffi.aio._concurrency import sleep
-from nervix_ffi.aio._wait import wait
+from nervix_ffi.aio._wait import pause, wait
 from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason
-from nervix_ffi.errors import (
-    ClosedError,
-    ConnectError,
-    RejectedError,
-    ReopenRequiredError,
-    TransportError,
-)
+from nervix_ffi.errors import ClosedError, DeadlineError, RejectedError, ReopenRequiredError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-MAX_REOPEN_BACKOFF_S = 2.0
-
-_RESTARTS = (ReopenReason.DOMAIN_STOPPED, ReopenReason.GENERATION_CHANGED)
-_TEMPORARY_REFUSALS = (
-    OpenRefusal.DOMAIN_STOPPED,
-    OpenRefusal.ENDPOINT_UNAVAILABLE,
-    OpenRefusal.TOO_MANY_ENDPOINTS,
-    OpenRefusal.SESSION_CAPACITY_EXHAUSTED,
-    OpenRefusal.NODE_CAPACITY_EXHAUSTED,
-    OpenRefusal.IN_TRANSACTION,
-)
-_FINAL_REASONS: dict[int | None, ReopenReason] = {
-    OpenRefusal.SCHEMA_MISMATCH: ReopenReason.SCHEMA_CHANGED,
-    OpenRefusal.DOMAIN_NOT_FOUND: ReopenReason.ENDPOINT_REMOVED,
-    OpenRefusal.ENDPOINT_NOT_FOUND: ReopenReason.ENDPOINT_REMOVED,
-}
+#: The backoff between attempts to open an endpoint that is unavailable.
+MIN_OPEN_BACKOFF_S = 0.05
+MAX_OPEN_BACKOFF_S = 1.0
 
 
-class _Reopener(NamedTuple):
-    #: A handle of the endpoint's own, because an endpoint outlives ``Session.close``.
-    session: Handle
-    lock: threading.Lock
+class _Contract(NamedTuple):
+    generation: int
+    grant: Grant
+    policy: AckPolicy
 
 
 class Endpoint(Uncopyable):
@@ -61,9 +41,6 @@ class Endpoint(Uncopyable):
         domain: The name of the domain.
         name: The name of the ingestor or emitter.
         schema: The fields of every batch.
-        generation: A number that increases each time the domain starts.
-        grant: The credit and the batch limits that the server granted.
-        policy: The acknowledgement window, timeout and backoff.
     """
 
     #: The library's name for the type, and its function that opens one.
@@ -75,31 +52,48 @@ class Endpoint(Uncopyable):
     ) -> None:
         self.domain = domain
         self.name = name
-        self._reopener = (
-            _Reopener(Handle(self._kind, session.pointer, session.log), threading.Lock())
-            if reopen
-            else None
-        )
+        self._handle = Handle(self._kind, pointer, session.log)
+        self._reopens = reopen
+        self._last_contract = self._read_contract(pointer)
         schema = Owner("nx_schema", lib.nx_schema_free)
         check(self._function("schema")(pointer, schema.address))
         self.schema: Schema = own_schema(schema.pointer)
-        self._attach(Handle(self._kind, pointer, session.log))
 
-    def _attach(self, handle: Handle) -> None:
-        pointer = handle.pointer
-        self.generation = int(self._function("generation")(pointer))
-        self.grant = Grant(
-            *call_with_outputs(
-                self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t"
-            )
+    @property
+    def generation(self) -> int:
+        """A number that increases each time the domain starts."""
+        return self._contract().generation
+
+    @property
+    def grant(self) -> Grant:
+        """The credit and the batch limits that the server granted."""
+        return self._contract().grant
+
+    @property
+    def policy(self) -> AckPolicy:
+        """The acknowledgement window, timeout and backoff."""
+        return self._contract().policy
+
+    def _contract(self) -> _Contract:
+        if self._reopens:
+            with suppress(ClosedError):
+                pointer = self._handle.pointer
+                if self._function("generation")(pointer) != self._last_contract.generation:
+                    self._last_contract = self._read_contract(pointer)
+        return self._last_contract
+
+    def _read_contract(self, pointer: CData) -> _Contract:
+        generation = int(self._function("generation")(pointer))
+        grant = call_with_outputs(
+            self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t"
         )
         window, *numbers = call_with_outputs(
             self._function("policy"),
             pointer,
             out="nx_ack_window uint64_t uint64_t uint64_t uint64_t",
         )
-        self.policy = AckPolicy(enum_or_int(AckWindow, window), *numbers)
-        self._handle = handle
+        policy = AckPolicy(enum_or_int(AckWindow, window), *numbers)
+        return _Contract(generation, Grant(*grant), policy)
 
     @classmethod
     async def _open(
@@ -111,8 +105,41 @@ class Endpoint(Uncopyable):
         batches: int,
         size: int,
         deadline: Deadline,
+        retry_seconds: float,
     ) -> CData:
-        """Open the native endpoint. The server refuses unless it has exactly these fields."""
+        """Open the native endpoint. START, relocation and failover leave it unavailable a while."""
+        retry_until = Deadline(min(retry_seconds, deadline.remaining()), deadline.cancel)
+        backoff = MIN_OPEN_BACKOFF_S
+        unavailable = None
+        while True:
+            try:
+                return await cls._open_once(session, domain, name, fields, batches, size, deadline)
+            except DeadlineError:
+                if unavailable is None:
+                    raise
+                raise unavailable from None
+            except RejectedError as error:
+                if (
+                    error.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE
+                    or retry_until.remaining() == 0
+                ):
+                    raise
+                unavailable = error.with_traceback(None)
+            await pause(session, retry_until, random.uniform(backoff / 2, backoff))
+            backoff = min(2 * backoff, MAX_OPEN_BACKOFF_S)
+
+    @classmethod
+    async def _open_once(
+        cls,
+        session: Handle,
+        domain: str,
+        name: str,
+        fields: SchemaLike,
+        batches: int,
+        size: int,
+        deadline: Deadline,
+    ) -> CData:
+        """Make one attempt. The server refuses unless the endpoint has exactly these fields."""
         scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
         wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
         out = Owner(f"nx_{cls._kind}", cls._function("free"))
@@ -138,8 +165,6 @@ class Endpoint(Uncopyable):
 
     async def _close(self, deadline: Deadline) -> None:
         """Close the endpoint. If the wait ends early, closing continues in the background."""
-        if self._reopener is not None:
-            self._reopener.session.close()
         handle = self._handle
         try:
             if not handle.closed:
@@ -156,17 +181,23 @@ class Endpoint(Uncopyable):
 
     async def _ensure_open(self, deadline: Deadline) -> None:
         """Reopen an ended endpoint, or raise, as the next call on it would."""
-        handle = self._handle
         if self.state == EndpointState.REOPEN_REQUIRED:
             error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
-            await self._reopen_or_raise(handle, error, deadline)
+            await self._reopen_or_raise(self._handle, error, deadline)
 
     async def _reopen_or_raise(
-        self, ended: Handle, error: ReopenRequiredError, deadline: Deadline
+        self, handle: Handle, error: ReopenRequiredError, deadline: Deadline
     ) -> None:
-        """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
+        """Wait until an endpoint that STOP ended is reopened, if the user opted in (B-16)."""
+        if self._reopens:
+            try:
+                await wait(handle, getattr(lib, f"nxx_{self._kind}_reopen"), deadline, TOKEN)
+            except ReopenRequiredError as final:
+                error = final
+            else:
+                return
         reason, refusal = call_with_outputs(
-            self._function("reopen_reason"), ended.pointer, out="nx_reopen_reason nx_open_refusal"
+            self._function("reopen_reason"), handle.pointer, out="nx_reopen_reason nx_open_refusal"
         ) or (0, 0)
         if not reason:
             raise ClosedError(f"the {self._kind} was closed") from error
@@ -174,48 +205,4 @@ class Endpoint(Uncopyable):
         error.refusal = (
             enum_or_int(OpenRefusal, refusal) if reason == ReopenReason.REFUSED else None
         )
-        if self._reopener is None or reason not in _RESTARTS:
-            raise error
-        session, lock = self._reopener
-        backoff = POLL_INTERVAL_S
-        while self._handle is ended:
-            if not lock.acquire(blocking=False):  # Another task is reopening it.
-                await self._pause(session, POLL_INTERVAL_S, deadline)
-                continue
-            try:
-                while self._handle is ended and (obstacle := await self._reopen(session, deadline)):
-                    if backoff == POLL_INTERVAL_S:
-                        logger.warning("%r is waiting to reopen: %s", self, obstacle)
-                    await self._pause(session, backoff, deadline)
-                    backoff = min(2 * backoff, MAX_REOPEN_BACKOFF_S)
-            finally:
-                lock.release()
-
-    async def _reopen(self, session: Handle, deadline: Deadline) -> str | None:
-        """Make one attempt to reopen. Return the obstacle if a later attempt may succeed."""
-        credit = self.grant.batches, self.grant.bytes
-        try:
-            pointer = await self._open(
-                session, self.domain, self.name, self.schema, *credit, deadline
-            )
-        except (ConnectError, TransportError) as error:
-            return str(error)
-        except RejectedError as error:
-            if error.refusal in _TEMPORARY_REFUSALS:
-                return str(error)
-            final = ReopenRequiredError(f"the {self._kind} cannot be reopened: {error}")
-            final.reason = _FINAL_REASONS.get(error.refusal, ReopenReason.REFUSED)
-            final.refusal = error.refusal
-            raise final from error
-        self._attach(Handle(self._kind, pointer, session.log))
-        if session.closed:  # Closing wins over a concurrent reopen (P-8).
-            self._handle.close()
-        logger.info("reopened %r", self)
-        return None
-
-    async def _pause(self, session: Handle, seconds: float, deadline: Deadline) -> None:
-        for _ in range(round(seconds / POLL_INTERVAL_S)):
-            await sleep(min(POLL_INTERVAL_S, deadline.remaining()))
-            if session.closed:
-                raise ClosedError(f"the {self._kind} was closed")
-            deadline.check(f"the {self._kind} is waiting for its domain to start")
+        raise error

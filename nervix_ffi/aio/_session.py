@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -70,8 +71,18 @@ if TYPE_CHECKING:
 MAX_RESTARTS = 10
 
 #: The default credit of a producer or consumer: batches in flight, and their bytes of Arrow IPC.
-DEFAULT_BATCHES = 16
-DEFAULT_BYTES = 8 * 1024 * 1024
+PRODUCER_BATCHES = 16
+PRODUCER_BYTES = 4 * 1024 * 1024
+#: The byte credits that a consumer tries in turn. It must hold the emitter's largest batch, and a
+#: server's refusal does not name that size.
+CONSUMER_BYTES = (8 * 1024 * 1024, 16 * 1024 * 1024, 32 * 1024 * 1024)
+DEFAULT_RETRY_TIMEOUT_S = 120.0
+
+_REFUSALS_OF_EXISTING_ENDPOINTS = (
+    OpenRefusal.SCHEMA_MISMATCH,
+    OpenRefusal.INVALID_LIMITS,
+    OpenRefusal.ENDPOINT_UNAVAILABLE,
+)
 
 
 @opens
@@ -771,9 +782,10 @@ class Session(Uncopyable):
         fields: SchemaLike | None = None,
         *,
         domain: str | None = None,
-        credit_batches: int = DEFAULT_BATCHES,
-        credit_bytes: int = DEFAULT_BYTES,
+        credit_batches: int = PRODUCER_BATCHES,
+        credit_bytes: int = PRODUCER_BYTES,
         reopen: bool = False,
+        retry: bool = True,
         timeout: float | None = None,
         cancel: CancelToken | None = None,
     ) -> Producer:
@@ -785,9 +797,12 @@ class Session(Uncopyable):
                 schema. The server refuses a mismatch. None uses the ingestor's current fields.
             domain: The ingestor's domain. Defaults to the session's.
             credit_batches: The most batches in flight, 1 to 1,024.
-            credit_bytes: The most bytes of Arrow IPC in flight, up to 32 MiB.
+            credit_bytes: The most bytes of Arrow IPC in flight. A cluster allows 32 MiB by default.
             reopen: After STOP, make the next submit wait for START and reopen the producer,
-                provided that its fields are unchanged (Client manual, B-16).
+                provided that its fields are unchanged (Client manual, B-16). Needs the bundled
+                library.
+            retry: Retry until the timeout while the endpoint is unavailable, as it can be just
+                after START or a failover. If false, make a single attempt.
             timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: A token that ends the wait.
 
@@ -797,13 +812,22 @@ class Session(Uncopyable):
         Raises:
             RejectedError: The server refused, for example during a transaction. See ``refusal``.
         """
+        if reopen:
+            require("nxx_producer_reopen", "reopen=True")
         domain, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
         ingestor = fold_name(ingestor, "ingestor")
         fields = (
             await self._fields("INGESTOR", ingestor, domain, deadline) if fields is None else fields
         )
         pointer = await Producer._open(
-            self._handle, domain, ingestor, fields, credit_batches, credit_bytes, deadline
+            self._handle,
+            domain,
+            ingestor,
+            fields,
+            credit_batches,
+            credit_bytes,
+            deadline,
+            self._retry_seconds(retry, deadline),
         )
         return Producer(self._handle, domain, ingestor, pointer, reopen=reopen)
 
@@ -815,10 +839,10 @@ class Session(Uncopyable):
         *,
         domain: str | None = None,
         credit_batches: int = 1,
-        credit_bytes: int = DEFAULT_BYTES,
+        credit_bytes: int | None = None,
         settle: Literal["manual", "auto"] = "auto",
-        prefetch: bool = False,
         reopen: bool = False,
+        retry: bool = True,
         timeout: float | None = None,
         cancel: CancelToken | None = None,
     ) -> Consumer:
@@ -828,14 +852,18 @@ class Session(Uncopyable):
             emitter: The name of a client emitter.
             fields: The fields that you expect, as for ``open_producer``.
             domain: The emitter's domain. Defaults to the session's.
-            credit_batches: The most unsettled deliveries, 1 to 1,024.
-            credit_bytes: The most unsettled bytes of Arrow IPC, up to 32 MiB.
+            credit_batches: The most unsettled deliveries, 1 to 1,024. The ACK TIMEOUT of each
+                runs from the moment the server assigns it, so this times your handler's time must
+                stay below that timeout. Tasks that share the consumer need one batch each.
+            credit_bytes: The most unsettled bytes of Arrow IPC. It must hold the emitter's
+                largest batch. None asks for 8 MiB, and for up to 32 MiB if that is too little.
             settle: With ``"auto"``, a delivery's block acknowledges it, or retries it after an
                 exception. With ``"manual"`` the block does neither.
-            prefetch: Fetch one delivery ahead. Its ACK TIMEOUT runs while it waits, which can
-                cause redeliveries. Needs the bundled library.
             reopen: After STOP, make the next read wait for START and reopen the consumer,
-                provided that its fields are unchanged (Client manual, B-16).
+                provided that its fields are unchanged (Client manual, B-16). Needs the bundled
+                library.
+            retry: Retry until the timeout while the endpoint is unavailable, as it can be just
+                after START or a failover. If false, make a single attempt.
             timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: A token that ends the wait.
 
@@ -847,21 +875,40 @@ class Session(Uncopyable):
         """
         if settle not in ("manual", "auto"):
             raise InvalidArgumentError(f"settle must be 'manual' or 'auto', not {settle!r}")
-        if prefetch not in (False, True):
-            raise InvalidArgumentError(f"prefetch must be True or False, not {prefetch!r}")
-        if prefetch:
-            require("nxx_consumer_set_prefetch", "prefetch")
+        if reopen:
+            require("nxx_consumer_reopen", "reopen=True")
         domain, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
         emitter = fold_name(emitter, "emitter")
         fields = (
             await self._fields("EMITTER", emitter, domain, deadline) if fields is None else fields
         )
-        pointer = await Consumer._open(
-            self._handle, domain, emitter, fields, credit_batches, credit_bytes, deadline
-        )
-        return Consumer(
-            self._handle, domain, emitter, pointer, settle=settle, prefetch=prefetch, reopen=reopen
-        )
+        sizes = CONSUMER_BYTES if credit_bytes is None else (credit_bytes,)
+        retry_seconds = self._retry_seconds(retry, deadline)
+        for size in sizes:
+            try:
+                pointer = await Consumer._open(
+                    self._handle,
+                    domain,
+                    emitter,
+                    fields,
+                    credit_batches,
+                    size,
+                    deadline,
+                    retry_seconds,
+                )
+                break
+            except RejectedError as error:
+                if error.refusal != OpenRefusal.INVALID_LIMITS or size == sizes[-1]:
+                    raise
+        return Consumer(self._handle, domain, emitter, pointer, settle=settle, reopen=reopen)
+
+    def _retry_seconds(self, retry: bool, deadline: Deadline) -> float:
+        """Return how long an open is retried while its endpoint is unavailable."""
+        if not retry:
+            return 0.0
+        if deadline.remaining() < math.inf:
+            return math.inf
+        return self._settings.timeouts.get("retry_timeout", DEFAULT_RETRY_TIMEOUT_S)
 
     async def _fields(self, kind: str, name: str, domain: str, deadline: Deadline) -> str:
         """Look up the current fields of an ingestor or emitter, or raise RejectedError."""
@@ -877,11 +924,11 @@ class Session(Uncopyable):
         # SHOW CREATE fails with text only. An open that cannot match gets a typed refusal.
         endpoint = Producer if kind == "INGESTOR" else Consumer
         try:
-            await endpoint._open(
-                self._handle, domain, name, "unknown_fields_ BOOL", 1, DEFAULT_BYTES, deadline
+            await endpoint._open_once(
+                self._handle, domain, name, "unknown_fields_ BOOL", 1, PRODUCER_BYTES, deadline
             )
         except RejectedError as error:
-            if error.refusal != OpenRefusal.SCHEMA_MISMATCH:
+            if error.refusal not in _REFUSALS_OF_EXISTING_ENDPOINTS:
                 raise
         raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")
 

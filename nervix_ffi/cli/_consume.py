@@ -23,7 +23,7 @@ def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
     path = folder / f"{delivery.identity.hex()}.{file_format}"
     part = path.with_name(f".part-{os.getpid()}-{path.name}")
     try:
-        with Writer(part, file_format, delivery.consumer.schema) as writer:
+        with Writer(part, file_format, delivery.schema) as writer:
             writer.add(delivery)
         with part.open("rb+") as file:
             os.fsync(file.fileno())
@@ -50,6 +50,18 @@ def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
     "--fields",
     help='The emitter\'s fields, if the server does not report them: "item STRING, cents I64".',
 )
+@click.option(
+    "--credit-batches",
+    type=click.IntRange(1, 1024),
+    default=1,
+    show_default=True,
+    help="The most deliveries that the server assigns ahead.",
+)
+@click.option(
+    "--credit-bytes",
+    type=click.IntRange(1),
+    help="The most bytes that the server assigns ahead. 8 MiB or one batch by default.",
+)
 @as_json
 @with_connection
 def consume(
@@ -59,6 +71,8 @@ def consume(
     file_format: str,
     count: int | None,
     fields: str | None,
+    credit_batches: int,
+    credit_bytes: int | None,
     json: bool,
 ) -> None:
     """Write each delivery of EMITTER to a file and print its name, until Ctrl-C.
@@ -71,7 +85,9 @@ def consume(
         raise click.UsageError(f"-o - needs one of the formats {', '.join(TEXT_FORMATS)}.")
     with (
         open_session(connect_options) as session,
-        session.open_consumer(emitter, fields) as consumer,
+        session.open_consumer(
+            emitter, fields, credit_batches=credit_batches, credit_bytes=credit_bytes
+        ) as consumer,
         Writer(None, file_format, consumer.schema) if to_stdout else nullcontext() as stdout,
     ):
         if stdout is None:

@@ -92,7 +92,7 @@ class DemoShop(LoopbackNode):
         timeout = TRIM_TIMEOUT_SECONDS
         with (
             self.connect(domain="shop", timeout=timeout) as session,
-            session.open_consumer("ledger", credit_batches=1, timeout=timeout) as ledger,
+            session.open_consumer("ledger", timeout=timeout) as ledger,
         ):
             while self._unread_batches(own_consumers=1) > keep:
                 ledger.next(timeout=timeout).ack(timeout=timeout)

@@ -100,7 +100,7 @@ def open_pipeline(uri: str, name: str, rows: int, in_flight: int) -> Iterator[Pi
     with (
         nervix_ffi.connect(uri, domain="lab", timeout=TIMEOUT_S) as session,
         session.open_producer("feed", fields, **credit) as feed,
-        session.open_consumer("taken", fields, prefetch=True, **credit) as taken,
+        session.open_consumer("taken", fields, **credit) as taken,
     ):
         yield Pipeline(feed, taken, feed.batch([row(number) for number in range(rows)]).to_arrow())
 

@@ -186,14 +186,12 @@ async def test_ordered_load_keeps_order_when_busy(node, api):
 
 
 @pytest.mark.rule("EC-4")
-@pytest.mark.parametrize("prefetch", [False, True])
 @both_apis
-async def test_loop_awaits_acks_and_prefetches_on_request(node, api, caplog, prefetch):
-    options = {"prefetch": True} if prefetch else {}
+async def test_loop_awaits_acks(node, api, caplog):
     override_reply(node, SETTLE, "StaleReference")
     async with (
         api.connect(node.uri, domain=DOMAIN) as session,
-        session.open_consumer("out", **options) as consumer,
+        session.open_consumer("out", credit_batches=4) as consumer,
     ):
         node.publish("watched", rows(1))
         async for delivery in consumer:
@@ -201,7 +199,8 @@ async def test_loop_awaits_acks_and_prefetches_on_request(node, api, caplog, pre
                 consumer.stop()
             assert delivery.settlement is Settlement.STALE_REFERENCE
             assert delivery.identity.hex() in caplog.text
-        assert count_requests(node, "ReadEmitterBatchRequest") == 1 + prefetch
+            assert "ACK TIMEOUT" in caplog.text
+        assert session.stats()["settlements_stale"] == 1
 
 
 @pytest.mark.rule("B-15")

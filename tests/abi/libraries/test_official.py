@@ -46,7 +46,7 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
         lambda: session.subscription(outcome),
         lambda: session.relay_state("sales"),
         lambda: session.plan("STOP;"),
-        lambda: session.open_consumer("ledger", prefetch=True),
+        lambda: session.open_consumer("ledger", reopen=True),
         lambda: session.execute("STOP;", domain="simulation"),
         lambda: session.execute("STOP;", progress=print),
         lambda: session.prepare("STOP;", reference=execution.reference),
