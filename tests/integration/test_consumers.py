@@ -163,7 +163,7 @@ def test_injected_open_refusals(
 ) -> None:
     override_reply(node, "OpenEmitterRequest", name)
     with pytest.raises(nervix_ffi.RejectedError) as caught:
-        consumer(session)
+        consumer(session, retry=False)
     assert caught.value.refusal is refusal
     assert consumer(session).state is EndpointState.ACTIVE
 
@@ -246,11 +246,9 @@ def test_abandoned_read_is_reused(
     wait(node, parked_reads=1)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, frames={"out": {"ReadEmitterBatchOutcome": 1}})
+    assert count_requests(node, "ReadEmitterBatchRequest") == 1
     assert ack_ids(next_delivery(receiver)) == [1]
-    assert (
-        count_requests(node, "ReadEmitterBatchRequest"),
-        count_requests(node, "CancelRequest"),
-    ) == (1, 0)
+    assert count_requests(node, "CancelRequest") == 0
 
 
 def test_consumers_compete(
@@ -427,8 +425,13 @@ def test_settlement_reports_consumer_ended(
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
     first = next_delivery(receiver)
+    # Once the client knows of the end, it no longer sends the settlement.
+    node.control("delay", kind="SettleEmitterBatchRequest", when="before")
+    settling = BackgroundCall(lambda: first.ack(timeout=TIMEOUT_S, check=False))
+    wait(node, held=1)
     node.control("end_consumer")
-    assert first.ack(timeout=TIMEOUT_S, check=False) is Settlement.CONSUMER_ENDED
+    node.control("release")
+    assert settling.result() is Settlement.CONSUMER_ENDED
     again = next_after_interruption(receiver)
     assert again.identity == first.identity
     again.ack(timeout=TIMEOUT_S)

@@ -195,7 +195,7 @@ def test_injected_open_refusals(
 ) -> None:
     override_reply(node, "OpenIngestorRequest", name)
     with pytest.raises(nervix_ffi.RejectedError) as caught:
-        producer(session)
+        producer(session, retry=False)
     assert caught.value.refusal is refusal
     assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
 
