@@ -27,9 +27,7 @@ from collections.abc import Sequence
 from contextlib import closing
 
 from nervix_ffi import Error
-from nervix_ffi._platform import use_utf8_pipes
-from nervix_ffi._relaunch import relaunch_with_library
-from nervix_ffi._text import escape_controls
+from nervix_ffi._util import escape_controls, relaunch_with_library, use_utf8_pipes
 from nervix_ffi.conformance._checks import ProbeFailed, Settings
 from nervix_ffi.conformance._scenarios import PROBES, SCENARIOS, run_scenario
 from nervix_ffi.testing import LoopbackError

@@ -25,8 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from nervix_ffi import Error
-from nervix_ffi._platform import use_utf8_pipes
-from nervix_ffi._relaunch import relaunch_with_library
+from nervix_ffi._util import relaunch_with_library, use_utf8_pipes
 from nervix_ffi.paced_simulation._records import SetupError
 from nervix_ffi.paced_simulation._simulation import NEVER, Interval, Simulation
 from nervix_ffi.testing import LoopbackNode

@@ -6,7 +6,7 @@ import sys
 from typing import Any
 
 import nervix_ffi
-from nervix_ffi._text import escape_controls
+from nervix_ffi._util import escape_controls
 from nervix_ffi.enums import (
     ProcessingFailure,
 )

@@ -1,6 +1,6 @@
 """One run of the paced simulation.
 
-The main thread submits readings. Other threads follow the clock, await outcomes and consume, all
+The main thread submits readings. Other threads follow the clock, record outcomes and consume, all
 on one session. Every domain time comes from the library's clock.
 """
 
@@ -106,6 +106,16 @@ class Interval:
 NEVER = Interval()
 
 
+@dataclass(frozen=True, eq=False)
+class Submitted:
+    """The tag of a batch."""
+
+    tick: int
+    readings: Sequence[Reading]
+    size: int
+    producer: nervix_ffi.Producer
+
+
 class Simulation:
     """One run of the driver."""
 
@@ -121,16 +131,20 @@ class Simulation:
         self.clock_interrupted = False
         #: The generation in which each consumer was opened, or 0 until then.
         self.consumers: dict[str, int] = {}
-        #: The bytes of each submission whose outcome is awaited.
-        self.outstanding: dict[nervix_ffi.Submission, int] = {}
+        #: The batches whose outcome is not recorded yet.
+        self.outstanding: set[Submitted] = set()
+        #: The batches of each producer, and the thread that records them.
+        self.in_flight: dict[nervix_ffi.InFlight[Submitted], threading.Thread] = {}
         #: The effect keys of the expected rejection notices.
         self.notices: set[tuple[str, str]] = set()
         #: Guards the attributes above, and is notified when they change.
         self.changed = threading.Condition()
         #: The first exception of a background thread.
         self.thread_error: BaseException | None = None
-        #: These cancel the main thread's and the consumers' waits, respectively.
-        self.cancel, self.stop_consumers = nervix_ffi.CancelToken(), nervix_ffi.CancelToken()
+        #: These cancel the waits of the main thread, the consumers and the recorders.
+        self.cancel = nervix_ffi.CancelToken()
+        self.stop_consumers = nervix_ffi.CancelToken()
+        self.stop_recorders = nervix_ffi.CancelToken()
 
     def run(self) -> int:
         """Run the simulation and return its exit status."""
@@ -466,6 +480,11 @@ class Simulation:
             ),
             f"PRODUCER unavailable ingestor={options.ingestor}",
         )
+        self.batches: nervix_ffi.InFlight[Submitted] = nervix_ffi.InFlight(self.producer)
+        for earlier in [batches for batches in self.in_flight if not batches]:
+            earlier.close()
+            self.in_flight.pop(earlier).join()
+        self.in_flight[self.batches] = self._start(self._record_outcomes, self.batches)
         if self.producer.generation != self.generation:
             raise GenerationEnded("generation_changed")
         if reopen_detail:
@@ -578,9 +597,8 @@ class Simulation:
         New readings are skipped if their ``center`` has left the admission window by then.
         Replayed readings have no center.
         """
-        submission = None
         try:
-            while submission is None:
+            while True:
                 batch = self.producer.batch([reading.row() for reading in readings])
                 size = len(batch.ipc)
                 self._await_credit(size)
@@ -589,10 +607,12 @@ class Simulation:
                     report(f"SKIPPED tick={tick} reason=behind_admission_window")
                     return
                 self.ledger.record_readings(readings)
+                tag = Submitted(tick, readings, size, self.producer)
                 try:
-                    submission = self.producer.submit(
-                        batch, timeout=self.request_timeout, cancel=self.cancel
+                    self.batches.submit(
+                        batch, tag, timeout=self.request_timeout, cancel=self.cancel
                     )
+                    break
                 except nervix_ffi.ReopenRequiredError as error:
                     if error.reason in GENERATION_REASONS:
                         raise GenerationEnded(format_enum(error.reason)) from error
@@ -603,26 +623,22 @@ class Simulation:
             raise
         report(f"SUBMITTED tick={tick} readings={len(readings)} bytes={size}")
         with self.changed:
-            self.outstanding[submission] = size
-            peak = max(self.counts["peak_outstanding_bytes"], sum(self.outstanding.values()))
-            self.counts["peak_outstanding_bytes"] = peak
-            self.counts["readings"] += len(readings)
-        self._start(self._await_outcome, tick, readings, submission)
+            self.outstanding.add(tag)
+            held = sum(batch.size for batch in self.outstanding)
+            self.counts["peak_outstanding_bytes"] = max(self.counts["peak_outstanding_bytes"], held)
+            self._count(readings=len(readings))
 
     def _await_credit(self, size: int) -> None:
+        """Wait for credit before the submit, because the admission window is read in between."""
         grant = self.producer.grant
 
         def available() -> bool:
-            taken = [
-                submitted_bytes
-                for submission, submitted_bytes in self.outstanding.items()
-                if submission.producer is self.producer
-            ]
+            taken = [batch.size for batch in self.outstanding if batch.producer is self.producer]
             return not taken or (len(taken) < grant.batches and sum(taken) + size <= grant.bytes)
 
         if not self._wait(available, 0):
             self._count(credit_waits=1)
-            outstanding = list(self.outstanding.values())
+            outstanding = [batch.size for batch in self.outstanding.copy()]
             report(
                 f"WAITING credit outstanding_batches={len(outstanding)} "
                 f"outstanding_bytes={sum(outstanding)}"
@@ -630,14 +646,19 @@ class Simulation:
             if not self._wait(available, self.options.deadline):
                 raise CreditTimeout
 
-    def _await_outcome(
-        self, tick: int, readings: Sequence[Reading], submission: nervix_ffi.Submission
-    ) -> None:
-        outcome = submission.result(check=False)
+    def _record_outcomes(self, batches: nervix_ffi.InFlight[Submitted]) -> None:
+        """Record the outcomes of one producer's batches, in the order in which they finish."""
+        with suppress(nervix_ffi.CancelledError, nervix_ffi.ClosedError):
+            while True:
+                self._record_batch(*batches.next(cancel=self.stop_recorders))
+
+    def _record_batch(self, batch: Submitted, outcome: nervix_ffi.SubmissionOutcome) -> None:
+        with self.changed:  # Its SUBMITTED line comes first.
+            self.changed.wait_for(lambda: batch in self.outstanding)
         causes = (outcome.refusal, outcome.defect, outcome.failure, outcome.uncertainty)
         self._record_outcome(
-            tick,
-            readings,
+            batch.tick,
+            batch.readings,
             format_enum(outcome.result),
             *(format_enum(cause) for cause in causes if cause is not None),
         )
@@ -645,10 +666,10 @@ class Simulation:
             if outcome.completed and self.options.timestamps == "at":
                 self.notices |= {
                     ("rejection", reading.reading_id)
-                    for reading in readings
+                    for reading in batch.readings
                     if reading.stamp == "before_window"
                 }
-            del self.outstanding[submission]
+            self.outstanding.remove(batch)
             self.changed.notify_all()
 
     def _record_outcome(
@@ -679,6 +700,10 @@ class Simulation:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         for thread in consumers:
             thread.join(deadline - time.monotonic())
+        self.stop_recorders.trigger()
+        for batches, thread in self.in_flight.items():
+            thread.join(TIMEOUT_SECONDS)
+            batches.close(0)  # The rest is reported as outstanding, and a replay resubmits it.
         if not self.clock_interrupted:
             with suppress(nervix_ffi.Error):
                 self.clock.close(timeout=TIMEOUT_SECONDS)

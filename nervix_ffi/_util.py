@@ -1,4 +1,4 @@
-"""The ``--library`` option of the programs that run with ``python -m``."""
+"""Helpers for the programs, which otherwise import only public names. None touches the binding."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ import os
 import subprocess
 import sys
 
-from nervix_ffi._platform import replace_process
+from nervix_ffi._platform import replace_process, use_utf8_pipes
+from nervix_ffi._text import escape_controls
+
+__all__ = ["escape_controls", "relaunch_with_library", "use_utf8_pipes"]
 
 
 def relaunch_with_library(path: str | None) -> None:
