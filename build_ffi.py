@@ -70,6 +70,7 @@ def _source_text() -> str:
     for name, function in functions.items():
         pointer = c_ast.Decl(name, [], [], ["static"], [], c_ast.PtrDecl([], function), None, None)
         lines += [f"#define {name} slot_{name}", f"{CGenerator().visit(pointer)};"]
+    lines.append('#include "packer.c"')  # It calls the library, through one of these pointers.
     lines.append("static void **nervix_slot(const char *name) {")
     lines += [f'  if (strcmp(name, "{name}") == 0) return (void **)&{name};' for name in functions]
     return "\n".join([*lines, "  return NULL;", "}", '#include "row_iterator.c"'])

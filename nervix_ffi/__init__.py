@@ -64,7 +64,7 @@ from nervix_ffi._results.outcome import (
 )
 from nervix_ffi._results.plan_step import PlanStep
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome
-from nervix_ffi._runtime.write_buffer import FailedRows, WriterStats
+from nervix_ffi._results.writer import FailedRows, WriterStats
 from nervix_ffi._sync.clock import Clock, ClockReading
 from nervix_ffi._sync.consumer import Consumer, Delivery
 from nervix_ffi._sync.execution import Execution

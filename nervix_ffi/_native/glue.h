@@ -47,4 +47,6 @@ void *nervix_rows_setup(void);
 void *nervix_cells_pack(void);
 void *nervix_cells_split(void);
 void *nervix_cells_zip(void);
+/* The address of the function in packer.c. */
+void *nervix_packer_new(void);
 void nervix_arrow_stream(struct ArrowArrayStream *stream, struct nervix_arrow_table *table);

@@ -7,6 +7,7 @@ import logging
 import weakref
 from collections import deque
 from contextlib import suppress
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("nervix_ffi")
 
 MAX_NOTICES = 1000
+
+#: Whether the current code runs inside a log handler, for one of a session's records.
+IN_HANDLER = ContextVar("in_handler", default=False)
 
 #: A record of ``nxx_session_records``.
 _Record = dict[str, Any]
@@ -136,7 +140,12 @@ def _log_at(unix_millis: int, level: int, message: str, extra: dict[str, int] | 
         )
         record.relativeCreated += unix_millis - record.created * 1000
         record.created, record.msecs = unix_millis / 1000, unix_millis % 1000
-        logger.handle(record)
+        copy_context().run(_handle, record)
+
+
+def _handle(record: logging.LogRecord) -> None:
+    IN_HANDLER.set(True)
+    logger.handle(record)
 
 
 def open_log(session: CData) -> Log | None:

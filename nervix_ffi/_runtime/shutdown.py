@@ -19,7 +19,7 @@ EXIT_FLUSH_TIMEOUT_S = 2.0
 class Unfinished(Protocol):
     """The native state of a producer or a writer. It must not refer to its owner."""
 
-    def start_flush(self) -> None:
+    def start_flush(self) -> object:
         """Start sending whatever is buffered. Never waits."""
 
     def wait(self, deadline: Deadline) -> None:

@@ -21,9 +21,9 @@ from nervix_ffi._native.marshal import check as check_error
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.load import LoadItem, LoadRecord, LoadResult, LoadSource, Resend
 from nervix_ffi._results.submission import SubmissionOutcome, read_submission, to_exception
+from nervix_ffi._results.writer import FailedRows
 from nervix_ffi._runtime import shutdown
 from nervix_ffi._runtime.ledger import Ledger, read_failures
-from nervix_ffi._runtime.write_buffer import FailedRows
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._concurrency import (
     BatchReader,
@@ -34,6 +34,7 @@ from nervix_ffi.aio._concurrency import (
 )
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._in_flight import InFlight
+from nervix_ffi.aio._reporter import Flush, take_failures
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.aio._writer import Writer
 from nervix_ffi.enums import Admission, EndpointState
@@ -171,9 +172,10 @@ class Producer(Endpoint):
             buffer_batches: How many batches can wait to be sent before ``write`` waits.
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert values of other types, if no value changes.
-            on_failure: Called in a background task with the rows of each batch that was not
-                completed. They are never resent (Client manual, P-5). Without it, or if it raises,
-                ``flush`` and ``close`` raise BatchFailed.
+            on_failure: Called with the rows of each batch that was not completed, inside a later
+                call of the writer or producer, or on the event loop. They are never resent (Client
+                manual, P-5). Without it, or if it raises, ``flush`` and ``close`` raise
+                BatchFailed.
 
         Returns:
             The writer. Flushing or closing the producer also flushes or closes it.
@@ -181,6 +183,7 @@ class Producer(Endpoint):
         Raises:
             InvalidArgumentError: A limit is out of range.
             ClosedError: The producer was closed.
+            UnsupportedError: Another library is in use.
         """
         if self.state == EndpointState.CLOSED:
             raise ClosedError("the producer was closed")
@@ -414,10 +417,11 @@ class Producer(Endpoint):
         """
         deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         flush = self._ledger.begin_flush()
-        for writer in self._writers.copy():
-            await writer._drain(deadline)
+        writers = self._flush_writers()
+        for writer, rows in writers.items():
+            await writer._drain(rows, deadline)
         await self._wait(flush, lib.nxx_flush_wait, deadline, TOKEN)
-        self._raise_failures(flush)
+        self._raise_failures(flush, writers)
 
     async def close(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -439,10 +443,13 @@ class Producer(Endpoint):
         if self._ledger.is_inherited:  # Its batches belong to the parent process.
             self._handle.close()
             return
+        writers = self._flush_writers()
         try:
             flush = self._ledger.begin_flush()
-            for writer in self._writers.copy():
-                await writer._close(deadline)
+            for writer, rows in writers.items():
+                await writer._drain(rows, deadline)  # Its callback may write to another writer.
+            for writer, rows in writers.items():
+                await writer._close(rows, deadline)
             await self._drain(deadline)
             await self._close(deadline)
             await self._drain(deadline)  # Other tasks may have submitted during the flush.
@@ -450,7 +457,7 @@ class Producer(Endpoint):
             await self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise
         try:
-            self._raise_failures(flush)
+            self._raise_failures(flush, writers)
         except BatchFailed:
             self._stop_reporting()
             raise
@@ -473,12 +480,19 @@ class Producer(Endpoint):
     def _deliver(self) -> None:
         """Deliver failure warnings, in a call that does not wait."""
         self._ledger.read_log()
+        for writer in self._writers.copy():
+            writer._reporter.deliver()
+
+    def _flush_writers(self) -> dict[Writer, Flush]:
+        """Begin all flushes at once, so that each answers for the rows written so far."""
+        return {writer: writer._start_flush() for writer in self._writers.copy()}
 
     async def _wait(
         self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
     ) -> None:
         """Wait on a submission, a group or a flush. Closing the producer does not end the wait."""
-        await wait(self._ledger.handle(pointer), function, deadline, *arguments)
+        handle = self._ledger.handle(pointer)
+        await wait(handle, function, deadline, *arguments, between=self._deliver)
 
     async def _convert(self, data: BatchData | IpcData, cast: bool) -> Batch | IpcData:
         if not is_ipc(data):
@@ -502,6 +516,7 @@ class Producer(Endpoint):
         """Submit a batch or an IPC stream, waiting for credit and reopening if necessary."""
         function: Callable[..., CData]
         batch: tuple[object, ...]
+        self._deliver()
         with ExitStack() as buffers:
             if isinstance(data, Batch):
                 function = lib.nxx_producer_submit
@@ -513,7 +528,8 @@ class Producer(Endpoint):
             while True:
                 handle = self._handle
                 try:
-                    await wait(handle, function, deadline, submission, *batch, TOKEN)
+                    arguments = submission, *batch, TOKEN
+                    await wait(handle, function, deadline, *arguments, between=self._deliver)
                     return
                 except ReopenRequiredError as error:
                     await self._reopen_or_raise(handle, error, deadline)
@@ -527,33 +543,36 @@ class Producer(Endpoint):
         deadline = Deadline(seconds, None)
         try:
             for writer in self._writers.copy():
-                writer._refuse_writes()  # One slow writer must not use up the others' time.
+                writer._reporter.start_flush()  # One slow writer must not use up the others' time.
             for writer in self._writers.copy():
                 await writer._abort(deadline)
             with suppress(Error):
                 await self._drain(deadline)
         finally:
             try:
-                for writer in self._writers.copy():  # Left by a second interruption.
-                    writer._abandon()
+                self._release_writers()  # Left by a second interruption.
                 with suppress(Error):
                     await self._close(Deadline(0, None))
             finally:
                 self._ledger.report("was closed")
                 self._stop_reporting()
 
+    def _release_writers(self) -> None:
+        for writer in self._writers.copy():
+            writer._release()
+
     def _stop_reporting(self) -> None:
+        self._release_writers()
         self._finalizer.detach()
         self._ledger.log = None  # It keeps the connection open.
 
-    def _raise_failures(self, flush: CData) -> None:
+    def _raise_failures(self, flush: CData, writers: dict[Writer, Flush]) -> None:
         """Raise one error for the producer's own failed batches and those of all its writers."""
         count, listed = read_failures(flush)
         submissions = [Submission(self, pointer) for pointer in listed]
         outcomes = [submission.outcome for submission in submissions]
-        taken = [writer._buffer.take_failures() for writer in self._writers.copy()]
-        failed_rows = tuple(rows for failures, _ in taken for rows in failures)
-        count += sum(batches for _, batches in taken)
+        failed_rows, written_batches = take_failures(list(writers.values()))
+        count += written_batches
         outcomes += [rows.outcome for rows in failed_rows]
         if first := next(iter(outcomes), None):
             error = to_exception(first, submissions, count)

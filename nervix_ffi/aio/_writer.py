@@ -1,30 +1,28 @@
-"""A buffered writer collects single rows into batches and sends them in the background."""
+"""A writer passes single rows to the core, which collects them into batches and sends them."""
 
 from __future__ import annotations
 
 import asyncio
-import copy
-import time
-import weakref
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from nervix_ffi._data.row_encoder import RowEncoder
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, CancelToken, Deadline
-from nervix_ffi._native.handle import TOKEN
+from nervix_ffi._data.packer import RowPacker
+from nervix_ffi._native.deadline import CancelToken, Deadline
+from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.log import logger
-from nervix_ffi._results.submission import SubmissionOutcome, read_submission, to_exception
-from nervix_ffi._runtime.shutdown import EXIT_FLUSH_TIMEOUT_S, exit_flush_timeout
-from nervix_ffi._runtime.write_buffer import Chunk, FailedRows, Waiters, WriteBuffer, WriterStats
+from nervix_ffi._native.log import IN_HANDLER
+from nervix_ffi._native.marshal import check, require
+from nervix_ffi._native.owner import Owner
+from nervix_ffi._pickling import Uncopyable
+from nervix_ffi._results.submission import SubmissionOutcome, read_submission_outcome, to_exception
+from nervix_ffi._results.writer import FailedRows, WriterStats
+from nervix_ffi._runtime import shutdown
 from nervix_ffi._text import printable_name
-from nervix_ffi.aio._concurrency import Wakeup, Worker, call_back, check_callback
-from nervix_ffi.enums import SubmissionResult
+from nervix_ffi.aio._concurrency import check_callback
+from nervix_ffi.aio._reporter import Flush, Reporter, take_failures
+from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import (
-    ClosedError,
     DataError,
     DeadlineError,
     Error,
@@ -34,24 +32,14 @@ from nervix_ffi.errors import (
 
 if TYPE_CHECKING:
     from nervix_ffi._data.models import RowLike
+    from nervix_ffi._ffi import CData
     from nervix_ffi.aio._producer import Producer
 
-#: A batch is full at this size. A larger row is sent alone.
-MAX_BATCH_BYTES = 1024 * 1024
-#: Timers fire up to this much late. They are set early, because ``linger`` is an upper bound.
-TIMER_SLACK_S = 0.001
-#: Idle workers exit after this time, so that a discarded producer can be garbage collected.
-IDLE_TIMEOUT_S = 1.0
-#: How often to check whether a batch has finished before an older one.
-OVERTAKE_INTERVAL_S = 0.01
-#: How long a loop of writes may keep an event loop to itself.
-TIME_SLICE_S = 0.001
-
-#: The batch whose ``on_failure`` call the current code belongs to, even through ``gather``.
-_REPORTING: ContextVar[Chunk | None] = ContextVar("reporting", default=None)
+#: Stands for any larger limit, such as an infinite linger time.
+_MAX_LIMIT = 2**63 - 1
 
 
-class Writer:
+class Writer(Uncopyable):
     """A buffer that sends single rows in batches, created by ``Producer.writer``.
 
     >>> producer = await session.open_producer("till")
@@ -78,28 +66,31 @@ class Writer:
         cast: bool,
         on_failure: Callable[[FailedRows], object] | None,
     ) -> None:
+        require("nxx_producer_writer", "a writer")
         if not linger >= 0:
             raise InvalidArgumentError(f"linger must be 0 or more seconds, not {linger}")
         if not (batch_rows >= 1 and buffer_batches >= 1):
             raise InvalidArgumentError("batch_rows and buffer_batches must be at least 1")
         if on_failure is not None:
             check_callback(on_failure, "on_failure")
-        self.producer, grant = producer, producer.grant
-        self._encoder = RowEncoder(producer.schema, cast)
-        self._linger = linger - min(TIMER_SLACK_S, linger / 2)
-        self._batch_rows = min(batch_rows, grant.max_batch_rows)
-        self._batch_bytes = min(MAX_BATCH_BYTES, grant.max_batch_bytes) - self._encoder.overhead
-        self._max_unsent = buffer_batches
-        self._max_sent = 1 if ordered else grant.batches
-        self._on_failure = on_failure
-        self._buffer = WriteBuffer(printable_name(f"{producer.domain}.{producer.name}"))
-        # Two workers, because a submit can wait for a long time while outcomes keep arriving.
-        self._sender, self._reporter = Worker("nervix-writer-send"), Worker("nervix-writer-report")
-        self._aborted = CancelToken()
-        self._yield_at = 0.0
-        #: Shared by the rows of the open batch.
-        self._receipt: Receipt
-        self._finalizer = weakref.finalize(self, self._buffer.log_unfinished, "was discarded")
+        options = (
+            int(min(linger * 1e9, _MAX_LIMIT)),
+            int(min(batch_rows, _MAX_LIMIT)),
+            int(min(buffer_batches, _MAX_LIMIT)),
+            bool(ordered),
+            bool(producer._reopens),
+        )
+        writer = Owner("nxx_writer", lib.nxx_writer_free)
+        check(lib.nxx_producer_writer(producer._handle.pointer, *options, writer.address))
+        self.producer = producer
+        self._pointer = writer.pointer
+        self._packer = RowPacker(producer.schema, cast, self._pointer)
+        self._append = self._packer.append
+        name = printable_name(f"{producer.domain}.{producer.name}")
+        self._reporter = Reporter(name, self._pointer, producer.schema, on_failure)
+        #: The receipt of a recent batch. The core checks whether that batch is still open.
+        self._receipt: Receipt | None = None
+        self._finalizer = shutdown.track(self, self._reporter)
 
     def __repr__(self) -> str:
         return f"<Writer of {self.producer!r} pending={self.stats().pending}>"
@@ -111,14 +102,15 @@ class Writer:
         if kind is None:
             await self.close()
         else:
-            await self._abort(Deadline(EXIT_FLUSH_TIMEOUT_S, None))
+            await self._abort(Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
 
     async def write(
         self, row: RowLike, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> Receipt:
         """Validate a row and copy it to the buffer. This waits only while the buffer is full.
 
-        If this raises an Error, the row was not buffered and no other row is affected.
+        If this raises an Error, the row was not buffered and no other row is affected. After any
+        other interruption, such as Ctrl-C, the row is buffered once or not at all.
 
         Args:
             row: A dict, a dataclass, a NamedTuple or a pydantic model.
@@ -134,24 +126,44 @@ class Writer:
             ClosedError: The writer or its producer was closed.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        values, size = self._encoder.encode(row)
-        if time.monotonic() > self._yield_at:
-            await asyncio.sleep(0)  # Otherwise nothing would be sent until the batch is full.
-            self._yield_at = time.monotonic() + TIME_SLICE_S
-        buffer, deadline = self._buffer, None
-        while True:
-            with buffer.lock:
-                chunk = buffer.open
-                if chunk is not None and (total := chunk.size + size) <= self._batch_bytes:
-                    chunk.size = total
-                    chunk.rows.append(values)
-                    if len(chunk.rows) >= self._batch_rows:
-                        buffer.seal()
-                    return self._receipt
-                buffer.seal()
-            deadline = deadline or Deadline(timeout, cancel)
-            if receipt := await self._start_batch(values, size, deadline):
-                return receipt
+        receipt = self._receipt
+        if receipt is not None and self._append(receipt._batch, row):
+            return receipt
+        packed = self._packer.pack(row)
+        if receipt is not None and lib.nxx_writer_append(
+            self._pointer, receipt._batch, packed, len(packed)
+        ):
+            return receipt
+        return await self._write(packed, Deadline(timeout, cancel))
+
+    async def poll(self, timeout: float | None = 0, *, cancel: CancelToken | None = None) -> int:
+        """Deliver the failures that have arrived, or else wait for one.
+
+        Every other call of the writer or its producer delivers them too, and so does an event
+        loop. Call this in a blocking program that would otherwise be idle.
+
+        Args:
+            timeout: Seconds to wait for a failure. None waits forever.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The number of failed batches that were passed to ``on_failure`` or logged meanwhile.
+
+        Raises:
+            ClosedError: The writer was closed, and no failures remain.
+            ReopenRequiredError: The producer has ended, and no failures remain.
+        """
+        deadline = Deadline(timeout, cancel)
+        reporter = self._reporter
+        before = reporter.delivered
+        await asyncio.sleep(0)  # A loop of polls must let a callback's task run.
+        try:
+            if reporter.delivered == before:
+                await self._wait(self._pointer, lib.nxx_writer_wait_failure, deadline, TOKEN)
+        except DeadlineError:
+            Deadline(None, cancel).check("no failure has arrived")
+        reporter.deliver()
+        return reporter.delivered - before
 
     async def flush(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -163,12 +175,14 @@ class Writer:
             cancel: A token that ends the wait.
 
         Raises:
-            BatchFailed: Rows were not completed, and neither ``on_failure`` nor an earlier flush
-                reported them. They are in its ``failed_rows``.
+            BatchFailed: Rows were not completed, and ``on_failure`` did not handle them. Every
+                flush that waited for them raises, or else the next one. See its ``failed_rows``.
             DeadlineError: The timeout expired. The rows stay buffered or in flight.
         """
-        await self._drain(Deadline(timeout, cancel))
-        self._buffer.raise_failures()
+        deadline = Deadline(timeout, cancel)
+        flush = self._start_flush()
+        await self._drain(flush, deadline)
+        _raise_failures(flush)
 
     async def close(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -187,14 +201,17 @@ class Writer:
             DeadlineError: The timeout expired.
         """
         deadline = Deadline(timeout, cancel)
-        self._check_can_wait()
+        flush = self._start_flush()
         try:
-            await self._close(deadline)
+            await self._close(flush, deadline)
         except BaseException as error:
-            await self._abort(Deadline(min(exit_flush_timeout(error), deadline.remaining()), None))
+            seconds = min(shutdown.exit_flush_timeout(error), deadline.remaining())
+            await self._abort(Deadline(seconds, None))
             raise
-        self.producer._writers.discard(self)
-        self._buffer.raise_failures()
+        try:
+            _raise_failures(flush)
+        finally:
+            self._release()
 
     def stats(self) -> WriterStats:
         """Count the rows that were written, by state. This also works after ``close``.
@@ -202,228 +219,139 @@ class Writer:
         Returns:
             The counts since the writer was created.
         """
-        return self._buffer.stats()
+        return self._reporter.stats()
 
-    def _check_size(self, values: Any) -> None:
-        max_bytes = self.producer.grant.max_batch_bytes
-        if len(self._encoder.batch([values]).ipc) > max_bytes:
-            raise DataError(f"the row exceeds the producer's limit of {max_bytes} bytes per batch")
+    async def _write(self, packed: bytes, deadline: Deadline) -> Receipt:
+        """Do whatever the fast path cannot: deliver failures, wait for room, start a batch."""
+        await asyncio.sleep(0)  # A loop of writes must let other tasks run.
+        reporter = self._reporter
+        reporter.watch()
+        if not IN_HANDLER.get():
+            reporter.deliver()
+        # A callback or a log handler must not wait for room that its own return would make.
+        overfill = reporter.is_delivering()
+        native = Owner("nxx_receipt", lib.nxx_receipt_free)
+        arguments = packed, len(packed), overfill, TOKEN, native.address
+        try:
+            await self._wait(self._pointer, lib.nxx_writer_write, deadline, *arguments)
+        except InvalidArgumentError as error:
+            raise DataError(str(error)) from None
+        receipt = self._receipt = Receipt(self, native.pointer)
+        if shutdown.started and not overfill:
+            shutdown.finish(reporter)
+        return receipt
 
-    def _has_room(self) -> bool:
-        # on_failure may write, but cannot wait: no room is freed until it returns.
-        chunk = _REPORTING.get()
-        in_callback = chunk is not None and chunk in self._buffer.sent.copy()
-        return len(self._buffer.unsent) < self._max_unsent or in_callback
+    async def _wait(
+        self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
+    ) -> None:
+        """Make a native call, and deliver failures while it waits."""
+        handle = Handle("writer", pointer, self.producer._ledger.log)
+        try:
+            await wait(handle, function, deadline, *arguments, between=self._reporter.deliver)
+        except ReopenRequiredError as error:  # It is final, so this only adds the reason.
+            await self.producer._reopen_or_raise(self.producer._handle, error, deadline)
+            raise
+        finally:
+            handle.log = None  # A traceback must not keep the session connected.
 
-    async def _start_batch(self, values: Any, size: int, deadline: Deadline) -> Receipt | None:
-        """Start a batch with the row. Return None if another task got there first."""
-        if size > self._batch_bytes:
-            self._check_size(values)
-        buffer = self._buffer
-        await asyncio.sleep(0)  # A loop of writes must let the workers run.
-        await self._wait_until(
-            lambda: self._has_room() or buffer.open or buffer.error,
-            buffer.waiters,
-            deadline,
-            "the row was not written, because the buffer is full. Check that the ingestor is "
-            "reachable and that a consumer acknowledges the rows",
-        )
-        with buffer.lock:
-            if buffer.error is not None:
-                raise copy.copy(buffer.error)
-            if buffer.open or not self._has_room():
-                return None
-            chunk = Chunk(values, size, time.monotonic() + self._linger)
-            self._receipt = Receipt(self, chunk)
-            self._start_workers()
-            buffer.unsent.append(chunk)
-            buffer.open = chunk
-            if self._batch_rows == 1 or size >= self._batch_bytes:
-                buffer.seal()
-            buffer.waiters.wake()
-            return self._receipt
+    def _start_flush(self) -> Flush:
+        if self._reporter.is_delivering():
+            raise RuntimeError("cannot flush or close a writer while it delivers a failure")
+        return self._reporter.start_flush()
 
-    async def _drain(self, deadline: Deadline) -> None:
-        with self._buffer.lock:
-            self._buffer.seal()
-            chunks = [*self._buffer.sent, *self._buffer.unsent]
-        for chunk in chunks:
-            await self._wait_for(chunk, deadline)
+    async def _drain(self, flush: Flush, deadline: Deadline) -> None:
+        self._reporter.deliver()
+        await self._wait(flush.pointer, lib.nxx_writer_flush_wait, deadline, True, TOKEN)
 
-    def _refuse_writes(self) -> None:
-        """Accept no more rows, and start sending the buffered ones."""
-        self._buffer.refuse_writes(ClosedError("the writer was closed"))
-
-    async def _close(self, deadline: Deadline) -> None:
-        self._refuse_writes()
-        await self._drain(deadline)
+    async def _close(self, flush: Flush, deadline: Deadline) -> None:
+        await self._drain(flush, deadline)  # Meanwhile on_failure can still write.
+        lib.nxx_writer_close(self._pointer)
+        lib.nxx_writer_flush_extend(flush.pointer)
+        await self._drain(flush, deadline)
 
     async def _abort(self, deadline: Deadline) -> None:
         """Flush briefly and report what is left, while another exception propagates."""
+        flush = self._reporter.start_flush()
         try:
             with suppress(Error):
-                await self._close(deadline)
+                await self._close(flush, deadline)
         finally:
-            self._aborted.trigger()
+            lib.nxx_writer_abort(self._pointer)
             try:
+                lib.nxx_writer_flush_extend(flush.pointer)
                 with suppress(Error):  # Only a slow on_failure can delay this.
-                    await self._drain(Deadline(EXIT_FLUSH_TIMEOUT_S, None))
+                    await self._drain(flush, Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
             finally:
-                self._abandon()
+                self._release()
 
-    def _abandon(self) -> None:
+    def _release(self) -> None:
         """Stop sending and warn about what is left. Never waits, so it cannot be cancelled."""
-        self._aborted.trigger()
-        self._refuse_writes()
+        lib.nxx_writer_abort(self._pointer)
+        self._receipt = None  # It refers back to the writer.
         self.producer._writers.discard(self)
         if self._finalizer.detach():
-            self._buffer.log_unfinished("was closed")
-
-    async def _wait_for(self, chunk: Chunk, deadline: Deadline) -> None:
-        consequence = "the rows are still buffered or in flight; do not write them again"
-        await self._wait_until(lambda: not chunk.rows, chunk.waiters, deadline, consequence)
-
-    async def _wait_until(
-        self, ready: Callable[[], object], waiters: Waiters, deadline: Deadline, consequence: str
-    ) -> None:
-        while not ready():
-            self._check_can_wait()
-            self._start_workers()  # They may have been cancelled from outside.
-            deadline.check(consequence)
-            seconds = min(POLL_INTERVAL_S if deadline.cancel else 1, deadline.remaining())
-            await _wait(ready, waiters, seconds)
-
-    def _check_can_wait(self) -> None:
-        """Raise instead of waiting for a worker that the caller itself holds up."""
-        inside_write = self._buffer.lock._is_owned()  # type: ignore[attr-defined]
-        if inside_write or self._reporter.is_current():
-            raise RuntimeError("cannot wait for a writer in its on_failure or in a signal handler")
-
-    def _start_workers(self) -> None:
-        with self._buffer.lock:
-            self._sender.start(self._send_batches)
-            self._reporter.start(self._report_outcomes)
-
-    async def _has_work(self, worker: Worker, queue: deque[Chunk]) -> bool:
-        """Wait for a batch in the queue. Retire the worker if the writer is idle or closed."""
-        buffer = self._buffer
-        while not queue:
-            await _wait(
-                lambda: queue or (buffer.error and not buffer.unsent),
-                buffer.waiters,
-                IDLE_TIMEOUT_S,
-            )
-            with buffer.lock:
-                if not (queue or buffer.unsent):
-                    worker.retire()
-                    return False
-        return True
-
-    async def _send_batches(self) -> None:
-        while await self._has_work(self._sender, self._buffer.unsent):
-            await self._send(self._buffer.unsent[0])
-
-    async def _send(self, chunk: Chunk) -> None:
-        buffer = self._buffer
-        ticket = chunk.ticket = self.producer._ledger.new_submission()
-        # The batch keeps growing during both waits.
-        while len(buffer.sent) >= self._max_sent:
-            await _wait(lambda: len(buffer.sent) < self._max_sent, buffer.waiters, 1)
-        while (linger := chunk.due - time.monotonic()) > 0:
-            await _wait(lambda: not chunk.due, buffer.waiters, min(linger, 1))
-        with buffer.lock:
-            if buffer.open is chunk:
-                buffer.open = None
-        try:
-            deadline = Deadline(None, self._aborted)
-            deadline.check("the writer was closed")
-            await self.producer._submit(ticket, self._encoder.batch(chunk.rows), deadline)
-        except Exception as error:
-            if isinstance(error, (ClosedError, ReopenRequiredError)):
-                buffer.refuse_writes(copy.copy(error))
-            if not lib.nxx_submission_identity(ticket):
-                message = f"it was not sent: {error}"
-                chunk.refused = SubmissionOutcome(SubmissionResult.NOT_ADMITTED, message)
-        finally:
-            lib.nxx_submission_dismiss(ticket)
-            if lib.nxx_submission_identity(ticket) or chunk.refused:
-                with buffer.lock:
-                    buffer.sent.append(buffer.unsent.popleft())
-                buffer.waiters.wake()
-
-    async def _report_outcomes(self) -> None:
-        sent = self._buffer.sent
-        while await self._has_work(self._reporter, sent):
-            oldest, deadline = sent[0], Deadline(OVERTAKE_INTERVAL_S, self._aborted)
-            try:
-                if not oldest.refused:
-                    await self.producer._wait(
-                        oldest.ticket, lib.nxx_submission_wait, deadline, TOKEN
-                    )
-            except Error as error:
-                if not (isinstance(error, DeadlineError) or read_submission(oldest.ticket)):
-                    message = "the writer was closed before the outcome arrived"
-                    unknown = SubmissionOutcome(SubmissionResult.OUTCOME_UNKNOWN, message)
-                    await self._report(oldest, unknown)
-            for chunk in sent.copy():
-                if outcome := chunk.refused or read_submission(chunk.ticket):
-                    await self._report(chunk, outcome)
-
-    async def _report(self, chunk: Chunk, outcome: SubmissionOutcome) -> None:
-        chunk.outcome, failure = outcome, None
-        if not outcome.completed:
-            names = self.producer.schema.names
-            failure = FailedRows([dict(zip(names, row)) for row in chunk.rows], outcome)
-        try:
-            if failure is not None and self._on_failure is not None:
-                _REPORTING.set(chunk)
-                await call_back(self._on_failure, failure)
-                failure = None
-        except Exception:
-            logger.exception("%r: on_failure raised; the next flush reports its rows", self)
-        finally:
-            self._buffer.finish(chunk, outcome.result, failure)
+            self._reporter.report("was closed")
 
 
-async def _wait(ready: Callable[[], object], waiters: Waiters, seconds: float) -> None:
-    """Wait until ``ready`` has been true, for at most ``seconds``."""
-    wakeup = Wakeup()
-
-    def wake_if_ready() -> None:
-        if ready():
-            wakeup.set()
-
-    try:
-        waiters.add(wake_if_ready)
-        if not ready():
-            await wakeup.wait(seconds)
-    finally:
-        waiters.discard(wake_if_ready)
+def _raise_failures(flush: Flush) -> None:
+    failed_rows, count = take_failures([flush])
+    if count:
+        error = to_exception(failed_rows[0].outcome, count=count)
+        error.failed_rows = failed_rows
+        raise error
 
 
-class Receipt:
-    """The future outcome of a row, returned by ``Writer.write``. Rows of one batch share it.
+class Receipt(Uncopyable):
+    """The future outcome of a row, returned by ``Writer.write``. It works like a Submission.
 
     >>> async with session.open_producer("till") as producer:
     ...     writer = producer.writer()
     ...     receipt = await writer.write({"item": "lamp", "cents": 4200})
     ...     (await receipt.result(timeout=10)).completed
     True
+
+    The receipts of rows in one batch are equal.
     """
 
-    __slots__ = ("_chunk", "_writer")
+    __slots__ = ("_batch", "_pointer", "_writer")
 
-    def __init__(self, writer: Writer, chunk: Chunk) -> None:
+    def __init__(self, writer: Writer, pointer: CData) -> None:
         self._writer = writer
-        self._chunk = chunk
+        self._pointer = pointer
+        self._batch = lib.nxx_receipt_batch(pointer)
 
     def __repr__(self) -> str:
-        return f"<Receipt: {self.outcome or 'pending'}>"
+        return f"<Receipt {self._batch} of {self.producer.name}: {self.outcome or 'pending'}>"
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Receipt):
+            return NotImplemented
+        return self._writer is other._writer and self._batch == other._batch
+
+    def __hash__(self) -> int:
+        return hash((self._writer, self._batch))
+
+    @property
+    def producer(self) -> Producer:
+        """The producer that sends the batch."""
+        return self._writer.producer
+
+    @property
+    def identity(self) -> int:
+        """The number of the batch among those of its writer."""
+        return self._batch
 
     @property
     def outcome(self) -> SubmissionOutcome | None:
         """The outcome, or None if it has not arrived. Never waits."""
-        return self._chunk.outcome
+        outcome = Owner("nx_submission_outcome", lib.nx_submission_outcome_free)
+        if not lib.nxx_receipt_outcome(self._pointer, outcome.address):
+            return None
+        return read_submission_outcome(outcome.pointer)
+
+    def done(self) -> bool:
+        """Return whether the outcome has arrived. Never waits."""
+        return self.outcome is not None
 
     async def result(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
@@ -443,8 +371,11 @@ class Receipt:
             DeadlineError: The timeout expired. Call ``result`` again; do not write the row again.
         """
         deadline = Deadline(timeout, cancel)
+        writer = self._writer
         while (outcome := self.outcome) is None:
-            await self._writer._wait_for(self._chunk, deadline)
+            function = lib.nxx_writer_wait_batch
+            await writer._wait(writer._pointer, function, deadline, self._batch, TOKEN)
+        writer._reporter.deliver()
         if check and not outcome.completed:
             raise to_exception(outcome)
         return outcome

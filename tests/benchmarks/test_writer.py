@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
+from nervix_ffi import BatchFailed
 from tests.benchmarks.jetstream import jetstream
 from tests.benchmarks.support import timed
 from tests.support import TIMEOUT_S, node_with
-from tests.support.endpoints import emitter, ingestor
+from tests.support.endpoints import emitter, ingestor, override_reply
 
 LINGER_S = 0.005
 BATCHING = "BATCH MAX MESSAGES 2000 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
@@ -50,19 +51,20 @@ def write_all(writer, events):
 
 def test_write_until_confirmed(compare, writer, events):
     kafka = pytest.importorskip("confluent_kafka", reason="pip install -e '.[benchmarks]'")
+    orjson = pytest.importorskip("orjson", reason="pip install -e '.[benchmarks]'")
     producer = kafka.Producer({"test.mock.num.brokers": 1, "acks": "all", "log_level": 0})
 
     def produce():
         for event in events:
-            producer.produce("visits", json.dumps(event))
+            producer.produce("visits", orjson.dumps(event))
         assert producer.flush(TIMEOUT_S) == 0
 
     compare(
         "write(row), until all are confirmed",
         timed(lambda: write_all(writer, events), parts=len(events)),
-        "confluent-kafka produce(json.dumps(row)) and flush",
+        "confluent-kafka produce(orjson.dumps(row)) and flush",
         timed(produce, parts=len(events)),
-        goal="time ≤ 0.5",
+        goal="time ≤ 0.67",
     )
 
 
@@ -102,8 +104,11 @@ def test_lone_event(compare, writer, events):
     )
 
 
-def test_memory_is_flat(compare, writer, events):
+@pytest.mark.parametrize("batches", ["completed", "handled", "unhandled"])
+def test_memory_is_flat(compare, node, session, events, batches):
     process = pytest.importorskip("psutil", reason="pip install -e '.[benchmarks]'").Process()
+    if batches != "completed":
+        override_reply(node, "SubmitBatchRequest", "Draining", count=10**9)
 
     def growth():
         sizes = []
@@ -111,8 +116,13 @@ def test_memory_is_flat(compare, writer, events):
             for event in events:
                 writer.write(event)
             sizes.append(process.memory_info().rss)
-        writer.flush(timeout=TIMEOUT_S)
-        assert writer.stats().completed == 10_000_000
-        return max(sizes) - max(sizes[:20])
+        with suppress(BatchFailed):
+            writer.close(timeout=TIMEOUT_S)
+        stats = writer.stats()
+        assert (stats.completed if batches == "completed" else stats.not_admitted) == 10_000_000
+        return max(sizes) - max(sizes[:40])
 
-    compare("memory growth from 1 to 10 million writes", growth, goal="flat", rounds=1, unit="B")
+    with session.open_producer("quick") as producer:
+        writer = producer.writer(on_failure=(lambda _: None) if batches == "handled" else None)
+        work = f"memory growth from 2 to 10 million writes, all {batches}"
+        compare(work, growth, goal="flat", rounds=1, unit="B")

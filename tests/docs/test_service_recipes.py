@@ -1,8 +1,9 @@
-"""The worker and FastAPI recipes, as real processes under faults."""
+"""The recipes for workers, web servers and pools, as real processes."""
 
 from __future__ import annotations
 
 import json
+import multiprocessing
 import os
 import re
 import subprocess
@@ -12,6 +13,8 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+import pytest
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.support import TIMEOUT_S, count_requests, node_with, wait
@@ -91,3 +94,42 @@ def test_web_handler_survives_faults(node: LoopbackNode) -> None:
         server.terminate()
         assert "Application shutdown complete" in server.stderr.read()
     assert max(batch["outcomes"].count("Completed") for batch in node.batches()) == 1
+
+
+@pytest.mark.unix
+@pytest.mark.parametrize("options", [[], ["--preload"]], ids=["plain", "preload"])
+def test_gunicorn_workers_send_their_rows_when_stopped(
+    node: LoopbackNode, options: list[str]
+) -> None:
+    execute(node, "DROP EMITTER ledger;", domain="shop")  # Batches would wait for its consumer.
+    items = [f"item{number}" for number in range(10)]
+    command = "-m", "gunicorn", "wsgi:app", "--workers=2", "--bind=127.0.0.1:0", *options
+    with (
+        node.connect(domain="shop") as session,
+        session.subscribe("sales") as sales,
+        run_service(node, *command) as server,
+    ):
+        try:
+            url = next(m[1] for line in server.stderr if (m := re.search(r"at: (http\S+)", line)))
+            for item in items:
+                with urllib.request.urlopen(f"{url}/{item}", timeout=TIMEOUT_S) as response:
+                    assert response.status == 202
+        finally:
+            server.terminate()
+        assert "unfinished" not in server.stderr.read()
+        arrived = sales.to_arrow(len(items), timeout=TIMEOUT_S)
+    assert sorted(arrived["item"].to_pylist()) == items
+
+
+@pytest.mark.parametrize("method", multiprocessing.get_all_start_methods())
+def test_pool_workers_send_their_rows_at_exit(node: LoopbackNode, method: str) -> None:
+    execute(node, "DROP EMITTER ledger;", domain="shop")
+    job = f"import multiprocessing, pool; multiprocessing.set_start_method({method!r}); pool.main()"
+    with (
+        node.connect(domain="shop") as session,
+        session.subscribe("sales") as sales,
+        run_service(node, "-c", job) as process,
+    ):
+        assert (process.stderr.read(), process.wait(TIMEOUT_S)) == ("", 0)
+        arrived = sales.to_arrow(1000, timeout=TIMEOUT_S)
+    assert sorted(arrived["cents"].to_pylist()) == list(range(1000))

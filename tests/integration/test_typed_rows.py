@@ -18,9 +18,9 @@ import polars as pl
 import pyarrow as pa
 import pydantic
 import pytest
+from nervix_ffi._data.row_encoder import RowEncoder
 
 from nervix_ffi import REDACTED, Batch, DataError, Duration, InvalidArgumentError, Schema, Timestamp
-from nervix_ffi._data.row_encoder import RowEncoder
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._data.values import Redacted
 from nervix_ffi.errors import TypeMismatchError

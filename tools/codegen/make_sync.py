@@ -33,7 +33,7 @@ CHANGES = (
     (r"(\._wait import .*)opens, ", r"\1"),
     (r" *if .*:\n( +)await asyncio\.sleep\(0\).*\n(\1.*\n)*", ""),
     (r" *await asyncio\.sleep\(0\).*\n", ""),
-    (r"nervix_ffi\.aio\._(wait|concurrency)\b", r"nervix_ffi._runtime.\1"),
+    (r"nervix_ffi\.aio\._(wait|concurrency|reporter)\b", r"nervix_ffi._runtime.\1"),
     (r"nervix_ffi\.aio\._", "nervix_ffi._sync."),
     (r"nervix_ffi\.aio\b", "nervix_ffi"),
     (r"\bAwaitable\[([\w |]+)\]", r"\1"),

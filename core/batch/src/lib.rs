@@ -14,6 +14,7 @@ mod batch;
 mod builder;
 mod convert;
 mod fields;
+mod packed;
 mod read;
 mod rows;
 mod write;
@@ -26,6 +27,7 @@ pub use convert::{
     infer_text, read_text, write_text, Consumed, Conversion, DataError, InferredColumn, Options,
 };
 pub use fields::{difference, levels, width};
+pub use packed::RowFormat;
 
 /// An error from building, reading or encoding a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,6 +15,7 @@ use nervix_wire::types::{ProducerAdmission, RowField};
 use crate::cancel::Cancel;
 use crate::ledger::{Ledger, Submission};
 use crate::session::{unexpected, Session};
+use crate::writers::{Batching, Writer};
 
 /// The maximum credit in batches (P-1).
 const MAX_BATCHES: u32 = 1024;
@@ -320,6 +321,17 @@ impl Producer {
                  or it was never submitted"
             ))
         })
+    }
+
+    /// Creates a writer that sends its batches through this producer.
+    pub fn writer(&self, batching: &Batching) -> Result<Writer, Error> {
+        let endpoint = &self.endpoint;
+        Writer::new(
+            &endpoint.session,
+            endpoint.id,
+            &self.current_contract(),
+            batching,
+        )
     }
 
     /// Closes the producer and waits for the server to release it.

@@ -11,6 +11,7 @@ mod building;
 mod convert;
 mod foreign;
 mod hostile;
+mod packed;
 mod random;
 mod round_trip;
 

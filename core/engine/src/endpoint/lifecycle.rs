@@ -111,6 +111,10 @@ impl Endpoints {
         if self.settlements.stop(cx, call, kind, reason) {
             return true;
         }
+        if let Some(effect) = self.writers.stop(call) {
+            cx.finish(call, Err(Error::new(kind, format!("{reason}: {effect}"))));
+            return true;
+        }
         for endpoint in self.by_id.values_mut() {
             if let Some(index) = endpoint.close_calls.iter().position(|other| *other == call) {
                 endpoint.close_calls.swap_remove(index);
@@ -728,10 +732,11 @@ impl Endpoints {
 
     pub(crate) fn drive(&mut self, cx: &mut Context) {
         self.send_releases(cx);
+        self.update_writers(cx);
         for id in self.by_id.keys().copied().collect::<Vec<_>>() {
             // A batch that cannot be encoded gets no reply, so its credit is passed on at once.
             loop {
-                self.admit(cx, id);
+                self.share_credit(cx, id);
                 if !self.send_batches(cx, id) {
                     break;
                 }
@@ -743,6 +748,7 @@ impl Endpoints {
         self.ledgers.warn(cx);
         self.send_settlements(cx);
         self.send_reads(cx);
+        self.update_writers(cx);
     }
 
     fn send_close(&mut self, cx: &mut Context, id: EndpointId) {
@@ -796,6 +802,7 @@ impl Endpoints {
             cx.finish(call, Err(error.clone()));
         }
         self.settlements.fail_all(cx, error);
+        self.update_writers(cx);
     }
 }
 

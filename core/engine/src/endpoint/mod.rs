@@ -13,10 +13,13 @@ mod producers;
 mod reopening;
 mod settlements;
 mod state;
+mod writers;
 
 use settlements::Settlements;
 pub(crate) use state::AttachmentId;
 use state::{AttachState, Endpoint, PendingOpen, Side};
+pub(crate) use writers::writer_closed;
+use writers::Writers;
 
 /// A session's endpoints and their pending calls.
 #[derive(Debug, Default)]
@@ -30,6 +33,7 @@ pub(crate) struct Endpoints {
     /// Backoff for releases that the server rejected as busy.
     release_backoff: Backoff,
     pub(crate) ledgers: Ledgers,
+    pub(crate) writers: Writers,
 }
 
 impl Endpoints {
@@ -44,7 +48,9 @@ impl Endpoints {
 
     /// Returns whether a call is waiting for an endpoint to be opened or restored.
     pub(crate) fn has_waiting_call(&self) -> bool {
-        !self.opens.is_empty() || self.by_id.values().any(Endpoint::has_waiter)
+        !self.opens.is_empty()
+            || self.by_id.values().any(Endpoint::has_waiter)
+            || self.writers.any_stalled()
     }
 
     pub(crate) fn any_interrupted(&self) -> bool {
@@ -64,6 +70,7 @@ impl Endpoints {
     /// Reports every timer. Restorations count only if the session is `online`.
     pub(crate) fn timers(&self, online: bool, wakeup: &mut Wakeup) {
         self.ledgers.timers(wakeup);
+        self.writers.timers(wakeup);
         for open in self.opens.values() {
             wakeup.at(open.deadline);
             if open.in_flight.is_none() {

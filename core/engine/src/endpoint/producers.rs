@@ -343,7 +343,7 @@ impl Endpoints {
         }
     }
 
-    fn producer(&mut self, id: EndpointId) -> Option<&mut Producer> {
+    pub(super) fn producer(&mut self, id: EndpointId) -> Option<&mut Producer> {
         match &mut self.by_id.get_mut(&id)?.side {
             Side::Producer(producer) => Some(producer),
             Side::Consumer(_) => None,
@@ -369,6 +369,7 @@ impl Endpoints {
             match owner {
                 Owner::Host | Owner::Released => {}
                 Owner::Ledger(ticket) => self.ledgers.resolve(cx, &ticket, outcome),
+                Owner::Writer(writer, batch) => self.writers.resolve(writer, batch, outcome),
             }
         }
     }

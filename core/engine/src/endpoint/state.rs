@@ -17,6 +17,7 @@ use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::ledger::Ticket;
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
+use crate::writer::WriterId;
 
 /// Identifies an attachment by its exchange and the request id of its open (P-2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -195,6 +196,8 @@ pub(super) enum Owner {
     /// The host has let go of it.
     Released,
     Ledger(Arc<Ticket>),
+    /// A writer, and its number for the batch.
+    Writer(WriterId, u64),
 }
 
 #[derive(Debug)]

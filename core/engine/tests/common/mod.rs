@@ -10,6 +10,7 @@
 
 pub(crate) mod frames;
 pub(crate) mod invariants;
+pub(crate) mod writers;
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SEC: u64 = 1_000_000_000;

@@ -128,7 +128,7 @@ impl Harness {
         }
     }
 
-    fn pump(&mut self) {
+    pub(crate) fn pump(&mut self) {
         while let Some(output) = self.engine.poll_output() {
             let message = self.watch.output(self.now, &output);
             self.trace(&output, message.as_ref());

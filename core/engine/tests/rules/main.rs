@@ -24,3 +24,4 @@ mod recovery;
 mod requests;
 mod subscriptions;
 mod transactions;
+mod writers;

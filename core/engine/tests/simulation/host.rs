@@ -74,6 +74,8 @@ pub(crate) enum Action {
     Suggest(String),
     Open(Role, String),
     Submit(usize, Bytes),
+    /// Writes a row with the writer at this index.
+    Write(usize, Bytes),
     Rejoin(usize, u64),
     Next(usize),
     /// Settles a delivery with the given identity.
@@ -90,6 +92,7 @@ impl Action {
                 | Action::ReaderOf(..)
                 | Action::ClockReader
                 | Action::Submit(..)
+                | Action::Write(..)
                 | Action::Rejoin(..)
                 | Action::Next(_)
                 | Action::Close(_)

@@ -22,6 +22,7 @@ mod host;
 mod transactions;
 mod workers;
 mod world;
+mod writers;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -10,6 +10,7 @@ use nervix_engine::{
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
+use crate::common::writers::write;
 use crate::common::SEC;
 use crate::endpoints::BACKOFF;
 use crate::host::Action;
@@ -193,6 +194,14 @@ impl World {
     pub(crate) fn work(&mut self) {
         let producers = self.live(Role::Producer);
         let consumers = self.live(Role::Consumer);
+        if !producers.is_empty() && self.rng.chance(25.0) {
+            let handle = producers[self.rng.index(producers.len())];
+            self.workers.serial += 1;
+            return self.use_writer(
+                self.workers.handles[handle].id,
+                content(self.workers.serial),
+            );
+        }
         match self.rng.within(0, 100) {
             0..=14 => {
                 let (role, prefix) = if self.rng.chance(50.0) {
@@ -342,6 +351,7 @@ impl World {
                 },
             ),
             Action::Submit(handle, batch) => Call::Submit(id(handle), batch.clone()),
+            Action::Write(index, row) => write(self.writers[*index].id, row),
             Action::Rejoin(handle, submission) => Call::Rejoin(id(handle), *submission),
             Action::Next(handle) => Call::NextDelivery(id(handle)),
             Action::Settle(_, _, settle_args) => {
@@ -499,6 +509,7 @@ impl World {
                     ),
                 "{error:?}"
             ),
+            (Action::Write(index, row), result) => self.write_done(index, &row, result, may_fail),
             (Action::Close(_), Ok(CallResult::Closed)) => {}
             (Action::Close(_), Err(error)) => assert!(may_fail, "{error:?}"),
             (action, result) => panic!("{action:?} ends with {result:?}"),
@@ -506,7 +517,7 @@ impl World {
     }
 
     /// Compares an outcome with the server's last reply, or the lack of one.
-    fn check_outcome(&self, batch: &Bytes, outcome: &SubmissionOutcome) {
+    pub(crate) fn check_outcome(&self, batch: &Bytes, outcome: &SubmissionOutcome) {
         let send_record = self.workers.sent.get(batch);
         let in_flight = send_record.is_some_and(|send_record| send_record.in_flight);
         let last = send_record.and_then(|send_record| send_record.last.as_ref());
@@ -565,6 +576,7 @@ impl World {
             })
         });
         self.take_outcomes();
+        self.check_writers();
         for handle in self.live(Role::Producer) {
             let mut calls = Vec::new();
             for _ in 0..self.workers.handles[handle].batches {
@@ -618,7 +630,7 @@ impl World {
                 all.extend(handle.submissions.keys().map(|id| (at, *id)));
             }
             let submits = self.any_waiting(|action| matches!(action, Action::Submit(..)));
-            if all.is_empty() && !submits {
+            if !self.writers_are_busy() && all.is_empty() && !submits {
                 return;
             }
             assert!(self.now < end, "outcomes that never came: {all:?}");

@@ -14,6 +14,7 @@ use crate::common::invariants::{verb, Invariants};
 use crate::common::{Rng, EPOCH, MS, SEC};
 use crate::host::Host;
 use crate::workers::Workers;
+use crate::writers::Writer;
 
 /// A frame limit that some commands exceed.
 pub(crate) const SMALL_FRAME_BYTES: usize = 8 << 10;
@@ -51,6 +52,7 @@ pub(crate) struct Stats {
     pub refused_commands: u64,
     pub opened: u64,
     pub submitted: u64,
+    pub written: u64,
     pub retried: u64,
     pub resolved: u64,
     pub deliveries: u64,
@@ -88,6 +90,7 @@ impl Stats {
         self.refused_commands += other.refused_commands;
         self.opened += other.opened;
         self.submitted += other.submitted;
+        self.written += other.written;
         self.retried += other.retried;
         self.resolved += other.resolved;
         self.deliveries += other.deliveries;
@@ -162,6 +165,7 @@ pub(crate) struct World {
     pub host: Host,
     pub workers: Workers,
     pub archives: Archives,
+    pub writers: Vec<Writer>,
     pub mix: Mix,
     /// When each request was sent, counted over all of them.
     pub order: HashMap<(ConnId, u64), u64>,
@@ -240,6 +244,7 @@ impl World {
             host: Host::default(),
             workers: Workers::default(),
             archives: Archives::default(),
+            writers: Vec::new(),
             mix,
             order: HashMap::new(),
             sent: 0,

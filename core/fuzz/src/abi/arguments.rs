@@ -460,6 +460,11 @@ impl Harness<'_> {
                 true,
             ),
             "ipc" => (vec![self.stream.clone()], true),
+            // A packed row of `FIELDS`: 7, "a", true, null, ["b"], null and "".
+            "row" => (
+                vec![b"\x07\0\0\0\x01\0\0\0a\x01\0\x01\0\0\0\x01\0\0\0b\0\0\0\0\0".to_vec()],
+                true,
+            ),
             "states" => (vec![self.content(u, function, name, 1, arguments)?], true),
             // The length matches the preceding offsets.
             "data" => {
@@ -537,6 +542,10 @@ impl Harness<'_> {
             },
             "generation" => self.generation,
             "key" => 1,
+            "batch" => self.one(u, &[1, 2, 0])?,
+            "linger_nanos" => self.one(u, &[u64::MAX, 1_000_000, 0])?,
+            "batch_rows" | "buffer_batches" => self.one(u, &[4, 1, 0])?,
+            "ordered" | "reopen" | "overfill" | "handled" | "settled" => self.one(u, &[0, 1])?,
             "nullable" | "sensitive" | "cast" => self.one(u, &[0, 1])?,
             "utc" | "event" | "target" | "center" => {
                 let now = std::time::SystemTime::UNIX_EPOCH

@@ -379,6 +379,19 @@ impl<'n> Harness<'n> {
             self.batch();
             self.step("nx_producer_submit", &[]);
         }
+        if part(2) && part(7) && self.step("nxx_producer_writer", &[]) {
+            self.step("nxx_writer_write", &[]);
+            self.step("nxx_writer_append", &[]);
+            self.step("nxx_writer_abort", &[]);
+            self.step("nxx_writer_flush_new", &[]);
+            self.step("nxx_writer_wait_batch", &[]);
+            self.step("nxx_receipt_outcome", &[]);
+            self.step("nxx_writer_wait_failure", &[]);
+            self.step("nxx_writer_take_failure", &[]);
+            self.step("nxx_writer_failure_settle", &[]);
+            self.step("nxx_writer_flush_wait", &[]);
+            self.step("nxx_writer_flush_failure", &[]);
+        }
         if part(3) {
             self.fields(&FIELDS[..FIELDS.len() - 1]);
             self.step("nx_session_subscribe_emitter", &credit());
@@ -663,7 +676,11 @@ impl<'n> Harness<'n> {
                 lent_handles.push(TrackedHandle::new(object, address));
             } else if matches!(
                 object,
-                Object::Session | Object::Producer | Object::Consumer | Object::Cancel
+                Object::Session
+                    | Object::Producer
+                    | Object::Consumer
+                    | Object::Cancel
+                    | Object::Writer
             ) {
                 tracked.lent = true;
                 let mut other = TrackedHandle::new(object, address);
