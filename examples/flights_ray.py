@@ -14,7 +14,7 @@ import flights
 import pyarrow.parquet
 import ray
 
-from nervix_ffi.ray import NervixDatasink
+import nervix_ffi.ray
 from nervix_ffi.testing import LoopbackNode
 
 with (
@@ -25,6 +25,10 @@ with (
         flights.read(everything=True), lake, ["origin"]
     )
     ray.init(address="local", include_dashboard=False)
-    sink = NervixDatasink("flights_in", server=cluster.uris, domain="airports")
-    ray.data.read_parquet(lake).write_datasink(sink)
-    print(sink.result)
+    counts = nervix_ffi.ray.write(
+        ray.data.read_parquet(lake),
+        "flights_in",
+        server=cluster.uris,
+        domain="airports",
+    )
+    print(counts)

@@ -43,6 +43,10 @@ STRESS_TESTS = {
         f"{TESTS} -n auto tests/faults/test_chaos.py tests/integration/test_transactions.py "
         "-k random",
     ),
+    "ray": StressTest(
+        "Ray writes on three local Ray nodes, while workers, nodes and servers fail",
+        f"{TESTS} tests/scale/faults.py",
+    ),
     "memory": StressTest(
         "memory after a million events and rows",
         f"{TESTS} tests/stress/test_memory.py tests/stress/test_memory_endpoints.py",

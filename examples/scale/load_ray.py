@@ -4,9 +4,8 @@ import sys
 
 import ray
 
-from nervix_ffi.ray import NervixDatasink
+import nervix_ffi.ray
 
 # The driver reads NERVIX_SERVER, NERVIX_USERNAME and NERVIX_PASSWORD.
-sink = NervixDatasink("till", domain="shop")
-ray.data.read_parquet(sys.argv[1]).write_datasink(sink, concurrency=8)
-print(sink.result)
+sales = ray.data.read_parquet(sys.argv[1])
+print(nervix_ffi.ray.write(sales, "till", domain="shop", concurrency=8))

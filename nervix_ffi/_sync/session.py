@@ -208,6 +208,22 @@ class Session(Uncopyable):
         )
         return f"<Session {self.server}{connection}{user} domain={self.domain}>"
 
+    def connect_options(self) -> dict[str, Any]:
+        """Return keyword arguments with which ``connect`` opens a session like this one.
+
+        They include the password, and what came from a URL or the environment, so they also work in
+        another process. ``server`` is a list of addresses, and ``domain`` is the initial one.
+        """
+        settings = self._settings
+        return {
+            "server": list(settings.servers),
+            "domain": settings.domain,
+            "username": settings.username,
+            "password": settings.password,
+            "ca_file": settings.ca_file or "",
+            **settings.timeouts,
+        }
+
     @property
     def closed(self) -> bool:
         """Whether ``close`` was called."""

@@ -1,6 +1,5 @@
-"""A Ray Data sink that sends no row twice when Ray retries a task. Needs the extra `ray`."""
+"""Load a Ray Dataset into an ingestor without sending a row twice. Needs the extra `ray`."""
 
-from nervix_ffi.ray._datasink import NervixDatasink, WriteIncomplete
-from nervix_ffi.ray._ledger import WriteResult
+from nervix_ffi.ray._write import WriteIncomplete, write
 
-__all__ = ["NervixDatasink", "WriteIncomplete", "WriteResult"]
+__all__ = ["WriteIncomplete", "write"]

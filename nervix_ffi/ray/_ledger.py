@@ -1,40 +1,15 @@
-"""Which tasks of a distributed write may send, and the outcome of their rows.
-
-This module does not import Ray, so that the actor that holds the ledger starts quickly.
-"""
+"""Which slices of a distributed write may be sent, and the outcome of their rows."""
 
 from __future__ import annotations
 
 from dataclasses import astuple, dataclass, field
-from typing import Literal, NamedTuple
+from enum import Enum, auto
+from typing import NamedTuple
 
-from nervix_ffi.errors import Error
+from nervix_ffi import RowCounts
 
-
-@dataclass(frozen=True)
-class WriteResult:
-    """The row counts of a distributed write (guide: "Scaling out"). Results can be added.
-
-    Attributes:
-        processed: Rows that the graph processed.
-        not_admitted: Rows that were refused or never sent. They had no effect.
-        failed: Rows whose batch failed in the graph. They may have had effects.
-        unknown: Rows that may or may not have been processed.
-    """
-
-    processed: int = 0
-    not_admitted: int = 0
-    failed: int = 0
-    unknown: int = 0
-
-    def __add__(self, other: WriteResult) -> WriteResult:
-        return WriteResult(*map(sum, zip(astuple(self), astuple(other))))
-
-    def __str__(self) -> str:
-        return (
-            f"{self.processed} rows processed, {self.not_admitted} not admitted, "
-            f"{self.failed} failed, {self.unknown} unknown"
-        )
+#: Further reasons would only lengthen the error.
+_MAX_REASONS = 3
 
 
 class Attempt(NamedTuple):
@@ -45,24 +20,76 @@ class Attempt(NamedTuple):
     id: str
 
 
+class Claim(NamedTuple):
+    """The ledger's answer to a task that asks for a slice."""
+
+    #: An earlier attempt has reported the slice.
+    done: bool = False
+    #: An earlier attempt may have sent the slice's rows.
+    in_doubt: bool = False
+    #: An error has ended the write, so nothing may be sent.
+    stopped: bool = False
+    #: The slices whose records were discarded, and whose saved rows are therefore stale.
+    discarded: range = range(0)
+
+
+class Summary(NamedTuple):
+    """The state of a write when it was closed."""
+
+    counts: RowCounts
+    #: The error that stopped the write.
+    error: BaseException | None
+    #: Why rows were not completed, apart from that error.
+    reasons: list[str]
+
+
+class SupersededError(Exception):
+    """The write has ended, or Ray has started another attempt of the task."""
+
+
+class _Stage(Enum):
+    SENDING = auto()
+    SAVING = auto()
+    REPORTED = auto()
+
+
+@dataclass
+class _Slice:
+    digest: bytes
+    stage: _Stage
+    counts: RowCounts
+
+
 @dataclass
 class _Task:
     #: The newest attempt. An older one may still run on a node that Ray has given up on.
     owner: str = ""
     finished: bool = False
-    #: Until the task finishes, the rows that it claimed are unknown.
-    result: WriteResult = field(default_factory=WriteResult)
+    slices: list[_Slice] = field(default_factory=list)
+    #: The first slice that differed between attempts. Any later row may have been sent before.
+    diverged_at: int | None = None
+    #: The rows that were recorded when attempts diverged. A later one may yield fewer.
+    min_rows: int = 0
+
+    def counts(self) -> RowCounts:
+        total = sum((part.counts for part in self.slices), RowCounts())
+        return total + RowCounts(unknown=max(0, self.min_rows - sum(astuple(total))))
 
 
 @dataclass
 class _Write:
     tasks: dict[int, _Task] = field(default_factory=dict)
-    #: The first error. No task may send after it.
-    error: Error | None = None
+    stopped: bool = False
+    error: BaseException | None = None
+    reasons: list[str] = field(default_factory=list)
+
+    def add_reason(self, reason: str) -> None:
+        if reason not in self.reasons and len(self.reasons) < _MAX_REASONS:
+            self.reasons.append(reason)
 
 
 class Ledger:
-    """The state of a driver's writes. A task claims rows here before it sends them (P-5)."""
+    """The state of a driver's writes. A task claims a slice here before it sends it (P-5)."""
 
     def __init__(self) -> None:
         self._writes: dict[str, _Write] = {}
@@ -71,42 +98,84 @@ class Ledger:
         """Start a write."""
         self._writes[write] = _Write()
 
-    def begin(self, attempt: Attempt) -> Literal["new", "lost", "finished"]:
-        """Take a task over. It is "lost" if an earlier attempt may have sent rows."""
-        task = self._writes[attempt.write].tasks.setdefault(attempt.task, _Task())
+    def begin(self, attempt: Attempt) -> RowCounts | None:
+        """Take a task over. If an earlier attempt finished it, return its counts instead."""
+        task = self._find_write(attempt).tasks.setdefault(attempt.task, _Task())
         if task.finished:
-            return "finished"
+            return task.counts()
         task.owner = attempt.id
-        return "lost" if task.result.unknown else "new"
+        return None
 
-    def claim(self, attempt: Attempt, rows: int) -> bool:
-        """Return whether the attempt may send the first ``rows`` rows of its task."""
-        write = self._writes[attempt.write]
-        task = write.tasks[attempt.task]
-        if write.error is not None or task.owner != attempt.id:
-            return False
-        task.result = WriteResult(unknown=max(rows, task.result.unknown))
-        return True
+    def claim(self, attempt: Attempt, index: int, digest: bytes, rows: int) -> Claim:
+        """Record the task's next slice. Until it is reported, rows that may be sent are unknown."""
+        write = self._find_write(attempt)
+        task = self._find_task(attempt)
+        earlier = task.slices[index] if index < len(task.slices) else None
+        discarded = range(0)
+        if earlier is not None and earlier.digest != digest:
+            task.min_rows = sum(astuple(task.counts()))
+            task.diverged_at = index if task.diverged_at is None else min(index, task.diverged_at)
+            discarded = range(index, len(task.slices))
+            del task.slices[index:]
+            write.add_reason("Ray retried a task, which then yielded other rows")
+        elif earlier is not None and earlier.stage is _Stage.REPORTED:
+            return Claim(done=True)
+        elif earlier is not None:
+            discarded = range(index, index + 1)
+        in_doubt = task.diverged_at is not None and index >= task.diverged_at
+        if not in_doubt and earlier is not None and earlier.counts.unknown:
+            in_doubt = True
+            write.add_reason("a worker died while it was sending")
+        stage = _Stage.SAVING if write.stopped else _Stage.SENDING
+        unsent = write.stopped and not in_doubt
+        counts = RowCounts(not_admitted=rows) if unsent else RowCounts(unknown=rows)
+        task.slices[index : index + 1] = [_Slice(digest, stage, counts)]
+        return Claim(False, in_doubt, write.stopped, discarded)
 
-    def stop(self, attempt: Attempt, error: Error) -> None:
-        """Refuse all further claims of the write."""
-        write = self._writes[attempt.write]
-        if write.error is None and write.tasks[attempt.task].owner == attempt.id:
-            write.error = error
+    def report(self, attempt: Attempt, index: int, counts: RowCounts, reason: str | None) -> None:
+        """Record the outcome of a claimed slice."""
+        part = self._find_task(attempt).slices[index]
+        part.stage = _Stage.REPORTED
+        part.counts = counts
+        if reason is not None:
+            self._find_write(attempt).add_reason(reason)
 
-    def finish(self, attempt: Attempt, result: WriteResult) -> None:
-        """Record the outcome of every row of a task."""
-        task = self._writes[attempt.write].tasks[attempt.task]
-        if task.owner == attempt.id:
-            # A task that is not deterministic can yield fewer rows than a lost attempt sent.
-            missing = max(0, task.result.unknown - sum(astuple(result)))
-            task.finished, task.result = True, result + WriteResult(unknown=missing)
+    def finish(self, attempt: Attempt) -> RowCounts:
+        """Mark a task as finished, and return its counts."""
+        task = self._find_task(attempt)
+        task.finished = True
+        return task.counts()
 
-    def close(self, write: str) -> tuple[WriteResult, Error | None, bool]:
-        """End a write, and return its total, its first error and whether every task finished.
+    def stop(self, write: str, error: BaseException | None = None) -> None:
+        """Let no further slice be sent. The first error is kept."""
+        if state := self._writes.get(write):
+            state.stopped = True
+            state.error = state.error or error
 
-        Later claims raise KeyError.
-        """
+    def is_stopped(self, write: str) -> bool:
+        """Return whether nothing more may be sent."""
+        return write not in self._writes or self._writes[write].stopped
+
+    def is_sending(self, write: str) -> bool:
+        """Return whether a slice that may be sent has not been reported."""
+        tasks = self._writes.get(write, _Write()).tasks.values()
+        return any(part.stage is _Stage.SENDING for task in tasks for part in task.slices)
+
+    def close(self, write: str) -> Summary:
+        """End a write. Its tasks can claim nothing more."""
+        if self.is_sending(write):
+            self._writes[write].add_reason("the write ended while a task was sending")
         state = self._writes.pop(write)
-        total = sum((task.result for task in state.tasks.values()), WriteResult())
-        return total, state.error, all(task.finished for task in state.tasks.values())
+        counts = sum((task.counts() for task in state.tasks.values()), RowCounts())
+        return Summary(counts, state.error, state.reasons)
+
+    def _find_write(self, attempt: Attempt) -> _Write:
+        if attempt.write not in self._writes:
+            raise SupersededError("the write has ended")
+        return self._writes[attempt.write]
+
+    def _find_task(self, attempt: Attempt) -> _Task:
+        task = self._find_write(attempt).tasks[attempt.task]
+        if task.owner != attempt.id:
+            raise SupersededError("Ray has started another attempt of this task")
+        return task

@@ -1,179 +1,270 @@
-"""The Ray sink under faults, on two Ray nodes: `python -m pytest tests/scale/faults.py`."""
+"""Ray writes under faults, on a head and two workers: `python tools/stress.py ray`."""
 
 from __future__ import annotations
 
 import os
+import signal
 import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
 from dataclasses import astuple
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
-import pyarrow
+import pyarrow.parquet
 import pytest
 import ray
+from ray.data.checkpoint import CheckpointConfig
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import nervix_ffi
-from nervix_ffi.ray import NervixDatasink, WriteIncomplete, WriteResult
-from tests.scale.support import Shop, is_first, make_dataset, make_sales, read_saved
-from tests.support import BackgroundCall, wait
+from nervix_ffi import RowCounts
+from nervix_ffi.ray import WriteIncomplete, _sink, _write, write
+from tests.scale.support import Shop, is_first, make_sales, read_saved
+from tests.support import BackgroundCall
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # Ray's own.
-ALL_IDS = list(range(4000))
+
+IDS = list(range(120_000))
+FILE_ROWS = 10_000
+SLICE_ROWS = 4000
+CREDIT_BYTES = SLICE_ROWS * 16
 
 
 @pytest.fixture(scope="module", autouse=True)
-def second_node(ray_cluster: Any) -> Any:
-    return ray_cluster.add_node(num_cpus=1, object_store_memory=100 << 20)
+def workers(ray_cluster: Any) -> list[Any]:
+    return [ray_cluster.add_node(num_cpus=1, object_store_memory=100 << 20) for _ in range(2)]
 
 
-def make_sink_class(after_send: Callable[[], object]) -> type[NervixDatasink]:
-    class Hooked(NervixDatasink):
-        def _send(self, *arguments: Any) -> Any:
-            result = super()._send(*arguments)
-            after_send()
-            return result
-
-    return Hooked
-
-
-def assert_accounted(shop: Shop, result: WriteResult, folder: Path) -> None:
-    """No row arrived twice, and every missing row was counted and saved."""
-    arrived, saved = shop.arrived(), read_saved(folder)
-    assert len(arrived) == len(set(arrived))
-    assert {*arrived, *saved} == set(ALL_IDS)
-    assert not set(arrived) & set(read_saved(folder / "not_admitted"))
-    assert (sum(astuple(result)), result.processed) == (len(ALL_IDS), len(ALL_IDS) - len(saved))
+@pytest.fixture(scope="module")
+def lake(tmp_path_factory: pytest.TempPathFactory) -> str:
+    folder = tmp_path_factory.mktemp("lake")
+    for first in range(0, len(IDS), FILE_ROWS):
+        sales = make_sales(IDS[first : first + FILE_ROWS])
+        pyarrow.parquet.write_table(sales, folder / f"{first:06}.parquet")
+    return str(folder)
 
 
-def test_worker_dies_before_sending(shop: Shop, tmp_path: Path) -> None:
-    class Dying(NervixDatasink):
-        def _open_producer(self, task: int, fields: Any) -> Any:
-            if task == 2 and is_first(tmp_path / "died"):
-                os._exit(1)
-            return super()._open_producer(task, fields)
+class Run:
+    """A write of the lake with Ray's default block sizes, which can pause in its third slice."""
 
-    make_dataset().write_datasink(Dying("till", server=shop.url))
-    assert (tmp_path / "died").exists()
-    assert shop.arrived() == ALL_IDS
+    def __init__(self, shop: Shop, lake: str, folder: Path, patch: pytest.MonkeyPatch) -> None:
+        self.shop = shop
+        self.lake = lake
+        self.folder = folder
+        self.saved = folder / "saved"
+        self._patch = patch
+
+    def write(self, source: str | None = None, **options: Any) -> RowCounts:
+        defaults = {"credit_bytes": CREDIT_BYTES, "unprocessed_path": self.saved}
+        dataset = ray.data.read_parquet(source or self.lake)
+        return write(dataset, "till", server=self.shop.url, **defaults | options)
+
+    def counts(self, **options: Any) -> Any:
+        try:
+            return self.write(**options)
+        except WriteIncomplete as error:
+            print(error)
+            return error.counts
+
+    def after_third_slice(self, action: Callable[[], object]) -> None:
+        """Call `action` on a worker, once, between sending a slice and reporting it."""
+        folder = self.folder
+
+        class Hooked(_sink.Sink):
+            def _send(self, *arguments: Any) -> Any:
+                result = super()._send(*arguments)
+                turns = (is_first(folder / f"sent-{number}") for number in range(3))
+                if next((number for number, won in enumerate(turns) if won), None) == 2:
+                    action()
+                return result
+
+        self._patch.setattr(_write, "Sink", Hooked)
+
+    def meanwhile(self, fault: Callable[[str], object]) -> BackgroundCall[None]:
+        """Pause a task after its slice, and call `fault` here with the ID of its Ray node."""
+        folder = self.folder
+
+        def pause() -> None:
+            (folder / "node").write_text(ray.get_runtime_context().get_node_id())
+            (folder / "paused").touch()
+            wait_for_file(folder / "resumed")
+
+        def inject() -> None:
+            wait_for_file(folder / "paused")
+            try:
+                fault((folder / "node").read_text())
+            finally:
+                (folder / "resumed").touch()
+
+        self.after_third_slice(pause)
+        return BackgroundCall(inject)
+
+    def check(self, counts: RowCounts) -> list[int]:
+        """No row arrived twice, the counts agree with the node, and the rest was saved."""
+        arrived = self.shop.arrived()
+        assert len(arrived) == len(set(arrived))
+        assert counts.completed <= len(arrived) <= counts.completed + counts.unknown + counts.failed
+        assert sum(astuple(counts)) == len(IDS)
+        saved = read_saved(self.saved)
+        assert {*arrived, *saved} == set(IDS)
+        assert counts.completed == len(IDS) - len(saved)
+        assert not set(arrived) & set(read_saved(self.saved / "not_admitted"))
+        return arrived
 
 
-def test_worker_dies_after_sending(shop: Shop, tmp_path: Path) -> None:
-    dying = make_sink_class(lambda: is_first(tmp_path / "died") and os._exit(1))
-    sink = dying("till", server=shop.url, unprocessed_path=tmp_path.as_uri())
-    with pytest.raises(WriteIncomplete):
-        make_dataset().write_datasink(sink)
-    assert sink.result == WriteResult(3000, unknown=1000)
-    assert_accounted(shop, sink.result, tmp_path)
+def wait_for_file(path: Path) -> None:
+    deadline = time.monotonic() + 200
+    while not path.exists():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
 
 
-def test_idempotent_write_resends(shop: Shop, tmp_path: Path) -> None:
-    shop.node.control("cut", direction="in", kind="SubmitBatchRequest", when="before")
-    dying = make_sink_class(lambda: is_first(tmp_path / "died") and os._exit(1))
-    make_dataset().write_datasink(sink := dying("till", server=shop.url, idempotent=True))
-    arrived = shop.arrived()
-    assert (sink.result, len(arrived), set(arrived)) == (WriteResult(4000), 5000, set(ALL_IDS))
+@pytest.fixture
+def run(shop: Shop, lake: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+    return Run(shop, lake, tmp_path, monkeypatch)
 
 
-def test_aborted_job_reports_counts(shop: Shop) -> None:
-    sink = make_sink_class(lambda: 1 / 0)("till", server=shop.url)
-    with pytest.raises(WriteIncomplete) as caught:
-        make_dataset(tasks=1).write_datasink(sink)
-    assert caught.value.result == WriteResult(unknown=4000)
+def execute(shop: Shop, statement: str) -> None:
+    shop.node.control("execute", domain="shop", statement=statement)
+
+
+def test_worker_is_killed(run: Run) -> None:
+    run.after_third_slice(lambda: os.kill(os.getpid(), signal.SIGKILL))
+    counts = run.counts()
+    assert run.check(counts) == IDS
+    assert 0 < counts.unknown <= SLICE_ROWS
+
+
+def test_idempotent_write_survives_a_killed_worker(run: Run) -> None:
+    run.after_third_slice(lambda: os.kill(os.getpid(), signal.SIGKILL))
+    assert run.write(idempotent=True) == RowCounts(len(IDS))
+    arrived = run.shop.arrived()
+    assert set(arrived) == set(IDS)
+    assert len(arrived) <= len(IDS) + SLICE_ROWS
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_connections_are_cut(shop: Shop, tmp_path: Path, when: str) -> None:
-    shop.node.control("cut", direction="in", kind="SubmitBatchRequest", when=when, nth=2, count=3)
-    sink = NervixDatasink("till", server=shop.url, unprocessed_path=tmp_path, credit_bytes=8192)
+def test_connections_are_cut(run: Run, when: str) -> None:
+    run.shop.node.control(
+        "cut", direction="in", kind="SubmitBatchRequest", when=when, nth=2, count=3
+    )
+    counts = run.counts()
+    run.check(counts)
+    assert counts.not_admitted == 0 < counts.unknown
+
+
+def test_servers_restart(run: Run) -> None:
+    """The observer is on the first node, so that one only refuses for a while."""
+    node = run.shop.node
+    rule = {"with": "EndpointUnavailable", "node": "node-1", "count": 3}
+    node.control("answer", kind="OpenIngestorRequest", nth=2, **rule)
+
+    def restart(_: str) -> None:
+        for name in ("node-2", "node-3"):
+            node.control("node", node=name, state="stopped")
+        (run.folder / "resumed").touch()
+        for name in ("node-2", "node-3"):
+            time.sleep(1)
+            node.control("node", node=name, state="running")
+
+    fault = run.meanwhile(restart)
+    counts = run.counts()
+    fault.result()
+    run.check(counts)
+    assert counts.not_admitted == 0
+
+
+def test_stopped_domain_is_finished_from_the_saved_rows(run: Run) -> None:
+    fault = run.meanwhile(lambda _: execute(run.shop, "STOP;"))
+    counts = run.counts()
+    fault.result()
+    execute(run.shop, "START;")
+    arrived = run.check(counts)
+    assert counts.not_admitted > 0 == counts.unknown
+    run.write(str(run.saved / "not_admitted"), unprocessed_path=None)
+    assert sorted(arrived + run.shop.arrived()) == IDS
+
+
+@pytest.fixture
+def checkpoint(tmp_path: Path) -> Iterator[None]:
+    context = ray.data.DataContext.get_current()
+    (tmp_path / "checkpoint").mkdir()
+    context.checkpoint_config = CheckpointConfig("cents", str(tmp_path / "checkpoint"))
+    yield
+    context.checkpoint_config = None
+
+
+@pytest.mark.usefixtures("checkpoint")
+def test_rerun_with_a_checkpoint_finishes_the_job(run: Run) -> None:
+    fault = run.meanwhile(lambda _: execute(run.shop, "STOP;"))
     with pytest.raises(WriteIncomplete):
-        make_dataset().write_datasink(sink)
-    assert sink.result.not_admitted == 0
-    assert_accounted(shop, sink.result, tmp_path)
+        run.write(idempotent=True, unprocessed_path=None)
+    fault.result()
+    execute(run.shop, "START;")
+    run.write(idempotent=True, unprocessed_path=None)
+    assert set(run.shop.arrived()) == set(IDS)
 
 
-def test_leader_moves(shop: Shop) -> None:
-    shop.node.control("leader", leader="node-2", direction="in", kind="SubmitBatchRequest", nth=2)
-    make_dataset().write_datasink(NervixDatasink("till", server=shop.url))
-    assert shop.arrived() == ALL_IDS
+def test_driver_is_interrupted(run: Run) -> None:
+    main = threading.main_thread().ident
+    assert main is not None
+    run.meanwhile(lambda _: (signal.pthread_kill(main, signal.SIGINT), time.sleep(10)))
+    with pytest.raises(KeyboardInterrupt) as caught:
+        run.write()
+    wait_for_file(run.folder / "resumed")
+    time.sleep(2)  # A task that outlived the write would send now.
+    counts = vars(caught.value)["counts"]
+    arrived = run.shop.arrived()
+    assert len(arrived) == len(set(arrived))
+    assert 0 < counts.completed <= len(arrived) <= counts.completed + counts.unknown
 
 
-def test_tasks_spread_over_servers(shop: Shop) -> None:
-    for node in ("node-1", "node-2", "node-3"):
-        shop.node.control("cut", direction="in", kind="SubmitBatchRequest", node=node)
+def test_failing_map_reports_unreached_rows(run: Run) -> None:
+    def fail_late(batch: pyarrow.Table) -> pyarrow.Table:
+        assert IDS[-1] not in batch["cents"].to_numpy()
+        return batch
+
+    sales = ray.data.read_parquet(run.lake).map_batches(fail_late, batch_format="pyarrow")
+    with pytest.raises(WriteIncomplete, match="never reached") as caught:
+        write(sales, "till", server=run.shop.url)
+    counts = caught.value.counts
+    assert caught.value.unreached
+    assert counts is not None
+    assert counts.completed <= len(run.shop.arrived()) <= counts.completed + counts.unknown
+
+
+def test_ledger_dies(run: Run) -> None:
+    context = ray.get_runtime_context()
+    ledger = _write._start_ledger(context.get_node_id(), context.get_job_id())
+    run.meanwhile(lambda _: ray.kill(ledger))
     with pytest.raises(WriteIncomplete) as caught:
-        make_dataset().write_datasink(NervixDatasink("till", server=shop.url))
-    assert caught.value.result == WriteResult(1000, unknown=3000)
+        run.write()
+    assert caught.value.counts is None
 
 
-def test_bad_value_stops_the_write(shop: Shop, tmp_path: Path) -> None:
-    tables = [make_sales(ALL_IDS[first : first + 1000]) for first in range(0, 4000, 1000)]
-    tables[1] = tables[1].set_column(0, "item", pyarrow.array(["lamp"] * 999 + [None]))
-    sink = NervixDatasink("till", server=shop.url, unprocessed_path=tmp_path)
-    with pytest.raises(WriteIncomplete) as caught:
-        ray.data.from_arrow(tables).write_datasink(sink)
-    assert caught.value.__cause__.column == "item"
-    assert_accounted(shop, sink.result, tmp_path)
-
-
-def test_driver_checks_come_first(shop: Shop) -> None:
+def test_driver_checks_come_first(run: Run) -> None:
     with pytest.raises(nervix_ffi.ConnectError):
-        make_dataset().write_datasink(NervixDatasink("till", server=shop.url, password="wrong"))
-    assert shop.node.counts()["calls"]["unauthenticated"] == 1
-    with pytest.raises(nervix_ffi.DataError):
-        ray.data.range(10).write_datasink(NervixDatasink("till", server=shop.url))
-    make_dataset().filter(lambda _: False).write_datasink(NervixDatasink("till", server=shop.url))
-    assert shop.arrived() == []
+        run.write(password="wrong")
+    assert run.shop.node.counts()["calls"]["unauthenticated"] == 1
 
 
-def test_schema_after_a_transformation_counts(shop: Shop) -> None:
-    source = ray.data.from_arrow(pyarrow.table({"id": ALL_IDS}))
-    frames = source.map_batches(lambda batch: make_sales(batch["id"]).to_pandas(), batch_size=None)
-    for dataset in (frames, frames.materialize()):
-        dataset.write_datasink(NervixDatasink("till", server=shop.url))
-        assert shop.arrived() == ALL_IDS
+def test_concurrent_writes(run: Run) -> None:
+    writes = [BackgroundCall(lambda: run.write(unprocessed_path=None)) for _ in range(2)]
+    assert [call.result() for call in writes] == [RowCounts(len(IDS))] * 2
+    assert run.shop.arrived() == sorted(IDS * 2)
 
 
-def test_eighty_producers_on_one_node(shop: Shop) -> None:
-    """The tasks are threads here, because 80 Ray workers need more than 10 GB."""
-    release = threading.Event()
-    sink = make_sink_class(release.wait)("till", server=shop.url.partition(",")[0], domain="shop")
-    sink.on_write_start()
-    with ThreadPoolExecutor(80) as pool:
-        tasks = [
-            pool.submit(sink.write, [make_sales(ALL_IDS[task::80])], SimpleNamespace(task_idx=task))
-            for task in range(80)
-        ]
-        try:
-            wait(shop.node, producers=64, frames={"in": {"OpenIngestorRequest": 100}})
-        finally:
-            release.set()
-    assert [task.exception() for task in tasks] == [None] * 80
-    sink.on_write_complete(SimpleNamespace(num_rows=len(ALL_IDS)))
-    assert sink.result == WriteResult(processed=len(ALL_IDS))
-    assert shop.arrived() == ALL_IDS
+def test_ray_node_is_removed(run: Run, ray_cluster: Any, workers: list[Any]) -> None:
+    doomed = workers[0]
 
+    def remove(node_id: str) -> None:
+        assert node_id == doomed.node_id
+        ray_cluster.remove_node(doomed, allow_graceful=False)
 
-def test_ray_node_is_removed(
-    shop: Shop, ray_cluster: Any, second_node: Any, tmp_path: Path
-) -> None:
-    node_id = second_node.node_id
-
-    def hang_on_second_node() -> None:
-        if ray.get_runtime_context().get_node_id() == node_id:
-            (tmp_path / "sent").touch()
-            time.sleep(300)
-
-    sink = make_sink_class(hang_on_second_node)("till", server=shop.url, unprocessed_path=tmp_path)
-    placement = {"scheduling_strategy": NodeAffinitySchedulingStrategy(node_id, soft=True)}
-    write = BackgroundCall(lambda: make_dataset().write_datasink(sink, ray_remote_args=placement))
-    while not (tmp_path / "sent").exists():
-        time.sleep(0.1)
-    ray_cluster.remove_node(second_node, allow_graceful=False)
-    with pytest.raises(WriteIncomplete):
-        write.result()
-    assert_accounted(shop, sink.result, tmp_path)
+    fault = run.meanwhile(remove)
+    placement = NodeAffinitySchedulingStrategy(doomed.node_id, soft=True)
+    counts = run.counts(ray_remote_args={"scheduling_strategy": placement})
+    fault.result()
+    assert run.check(counts) == IDS
+    assert 0 < counts.unknown <= SLICE_ROWS

@@ -1,110 +1,203 @@
-"""The Ray sink on a local Ray. The slow tests are in faults.py."""
+"""Ray writes: on a local Ray, and with tasks run in this process. faults.py has the slow tests."""
 
 from __future__ import annotations
 
 import pickle
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
 
+import numpy
+import pyarrow
+import pyarrow.parquet
 import pytest
 
 import nervix_ffi
-from nervix_ffi.ray._ledger import Attempt, Ledger, WriteResult
+from nervix_ffi import DataError, InvalidArgumentError, RowCounts
 from tests.scale.support import PASSWORD, Shop, make_dataset, make_sales, read_saved
+
+pytestmark = pytest.mark.filterwarnings("ignore")  # Ray's own.
+
+IDS = list(range(4000))
+#: A credit that gives slices of 500 sales.
+CREDIT_BYTES = 500 * make_sales(IDS).nbytes // len(IDS)
+
+
+class Death(BaseException):
+    """Ends an attempt as the death of its worker would."""
+
+
+class Local:
+    """Stands for a dataset. It runs one task, with a block for each attempt."""
+
+    def __init__(self, *attempts: Any, checkpoint: object = None) -> None:
+        self.context = SimpleNamespace(max_errored_blocks=0, checkpoint_config=checkpoint)
+        self._attempts = attempts
+
+    def write_datasink(self, sink: Any, **_: object) -> None:
+        for block in self._attempts:
+            with suppress(Death):
+                sink.write([block], SimpleNamespace(task_idx=0))
+
+
+@pytest.fixture
+def write(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> Callable[..., RowCounts]:
+    """Write with a ledger in this process."""
+    from nervix_ffi.ray import _ledger, _write
+
+    ledger = _ledger.Ledger()
+    methods = {name: SimpleNamespace(remote=getattr(ledger, name)) for name in dir(ledger)}
+    monkeypatch.setattr("ray.get", lambda value: value)
+    monkeypatch.setattr(
+        _write, "_open_ledger", lambda name: ledger.open(name) or SimpleNamespace(**methods)
+    )
+    defaults: Any = {"server": shop.url, "credit_bytes": CREDIT_BYTES}
+    return lambda dataset, **options: _write.write(dataset, "till", **defaults | options)
+
+
+def raise_after_slice(patch: pytest.MonkeyPatch, number: int, error: BaseException) -> None:
+    """Raise once, between sending a slice and reporting it."""
+    from nervix_ffi.ray._sink import Sink
+
+    send = Sink._send
+    slices: Iterator[int] = iter(range(100))
+
+    def send_and_raise(*arguments: Any) -> Any:
+        result = send(*arguments)
+        if next(slices) == number:
+            raise error
+        return result
+
+    patch.setattr(Sink, "_send", send_and_raise)
+    patch.setattr("nervix_ffi.ray._sink._DRAIN_TIMEOUT_S", 0)
+
+
+def incomplete(write: Callable[..., RowCounts], *arguments: Any, **options: Any) -> Any:
+    from nervix_ffi.ray import WriteIncomplete
+
+    with pytest.raises(WriteIncomplete) as caught:
+        write(*arguments, **options)
+    assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
+    assert PASSWORD not in str(caught.value)
+    return caught.value
 
 
 @pytest.mark.rule("P-5")
-@pytest.mark.filterwarnings("ignore")  # Ray's own.
 @pytest.mark.usefixtures("ray_cluster")
-def test_write_accounts_for_every_row(shop: Shop, tmp_path: Path) -> None:
-    from nervix_ffi.ray import NervixDatasink, WriteIncomplete
-
-    sink = NervixDatasink("till", server=shop.url, unprocessed_path=tmp_path)
-    make_dataset().write_datasink(sink)
-    assert (sink.result, shop.arrived()) == (WriteResult(4000), list(range(4000)))
-    assert PASSWORD not in repr(sink)
-
-    shop.node.control("cut", direction="in", kind="SubmitBatchRequest", when="before")
-    with pytest.raises(WriteIncomplete) as caught:
-        make_dataset().write_datasink(sink)
-    assert pickle.loads(pickle.dumps(caught.value)).result == WriteResult(3000, unknown=1000)
-    assert sorted(shop.arrived() + read_saved(tmp_path / "unknown")) == list(range(4000))
-
-
-@pytest.mark.filterwarnings("ignore")  # Ray's own.
-@pytest.mark.usefixtures("ray_cluster")
-def test_unaccountable_writes_raise(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_on_ray_accounts_for_every_row(shop: Shop, tmp_path: Path) -> None:
     import ray
 
-    from nervix_ffi.ray import NervixDatasink, WriteIncomplete
+    from nervix_ffi.ray import _write, write
 
-    sink, start = NervixDatasink("till", server=shop.url), NervixDatasink.on_write_start
-    sales, lenient = (ray.data.from_arrow(make_sales([1])) for _ in range(2))
-    lenient.context.max_errored_blocks = -1
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="max_errored_blocks"):
-        lenient.write_datasink(sink)
+    assert write(make_dataset(), "till", server=shop.url) == RowCounts(4000)
+    assert shop.arrived() == IDS
 
-    def kill_ledger(self: NervixDatasink, schema: Any) -> None:
-        start(self, schema)
-        with pytest.raises(ray.exceptions.RayActorError):
-            ray.get(self._ledger.__ray_terminate__.remote())
-
-    monkeypatch.setattr(NervixDatasink, "on_write_start", kill_ledger)
-    with pytest.raises(WriteIncomplete) as caught:
-        sales.write_datasink(sink)
-    assert pickle.loads(pickle.dumps(caught.value)).counts_lost
-
-    errors = []
-
-    def write_again(self: NervixDatasink, schema: Any) -> None:
-        monkeypatch.undo()
-        start(self, schema)
-        with ThreadPoolExecutor() as pool:
-            errors.append(type(pool.submit(sales.write_datasink, self).exception()))
-
-    monkeypatch.setattr(NervixDatasink, "on_write_start", write_again)
-    sales.write_datasink(sink)
-    assert errors == [nervix_ffi.InvalidArgumentError]
-    assert (sink.result, shop.arrived()) == (WriteResult(1), [1])
+    context = ray.get_runtime_context()
+    ray.kill(_write._start_ledger(context.get_node_id(), context.get_job_id()))
+    shop.node.control("cut", direction="in", kind="SubmitBatchRequest", when="before")
+    error = incomplete(write, make_dataset(), "till", server=shop.url, unprocessed_path=tmp_path)
+    assert (error.counts, error.unreached) == (RowCounts(3000, unknown=1000), False)
+    assert sorted(shop.arrived() + read_saved(tmp_path / "unknown")) == IDS
 
 
-def test_superseded_attempt_cannot_send_or_report() -> None:
-    ledger, (first, second, third) = Ledger(), (Attempt("write", 0, name) for name in "abc")
-    ledger.open("write")
-    assert (ledger.begin(first), ledger.begin(second)) == ("new", "new")
-    assert (ledger.claim(first, 5), ledger.claim(second, 5)) == (False, True)
-    assert ledger.begin(third) == "lost"
-    ledger.finish(second, WriteResult(5))
-    ledger.finish(third, WriteResult(unknown=3))
-    assert ledger.begin(first) == "finished"
-    assert ledger.close("write") == (WriteResult(unknown=5), None, True)
-
-
-@pytest.mark.filterwarnings("ignore")  # Ray's own.
-@pytest.mark.parametrize("retried", [True, False])
-def test_rows_of_a_dead_task_stay_in_doubt(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch, retried: bool
+@pytest.mark.rule("P-5")
+def test_dead_worker_costs_one_slice(
+    shop: Shop, write: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    from nervix_ffi.ray import NervixDatasink, WriteIncomplete
+    raise_after_slice(monkeypatch, 2, Death())
+    error = incomplete(write, Local(*[make_sales(IDS)] * 3), unprocessed_path=tmp_path)
+    assert error.counts == RowCounts(3500, unknown=500)
+    assert (shop.arrived(), read_saved(tmp_path / "unknown")) == (IDS, IDS[1000:1500])
+    assert "worker died" in str(error)
+    assert str(tmp_path) in str(error)
 
-    ledger, actor = Ledger(), Mock()
-    for name in ("open", "begin", "claim", "stop", "finish", "close"):
-        getattr(actor, name).remote = getattr(ledger, name)
-    monkeypatch.setattr("nervix_ffi.ray._datasink.ray", Mock(get=lambda value: value))
-    monkeypatch.setattr("nervix_ffi.ray._datasink._start_ledger", lambda *_: actor)
-    sink = NervixDatasink("till", server=shop.url, idempotent=True)
-    sink.on_write_start()
-    dead = Attempt(sink._write_id, 0, "dead")
-    ledger.begin(dead)
-    if retried:
-        ledger.claim(dead, 3)
-        shop.node.control("execute", domain="shop", statement="STOP;")
-        sink.write([make_sales([1, 2, 3])], Mock(task_idx=0))
-    with pytest.raises(WriteIncomplete):
-        sink.on_write_complete(Mock())
-    assert sink.result == WriteResult(unknown=3 if retried else 0)
+
+def test_idempotent_write_resends_one_slice(
+    shop: Shop, write: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    raise_after_slice(monkeypatch, 2, Death())
+    assert write(Local(*[make_sales(IDS)] * 2), idempotent=True) == RowCounts(4000)
+    assert shop.arrived() == sorted(IDS + IDS[1000:1500])
+
+
+@pytest.mark.parametrize("rest", [IDS[:499:-1], IDS[:3500:-1]], ids=["reordered", "fewer"])
+def test_retry_with_other_rows_sends_none_of_them(
+    shop: Shop, write: Any, monkeypatch: pytest.MonkeyPatch, rest: list[int]
+) -> None:
+    raise_after_slice(monkeypatch, 2, Death())
+    error = incomplete(write, Local(make_sales(IDS), make_sales(IDS[:500] + rest)))
+    assert error.counts == RowCounts(500, unknown=max(len(rest), 1000))
+    assert shop.arrived() == IDS[:1500]
+
+
+def test_interruption_has_the_counts(write: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    raise_after_slice(monkeypatch, 2, KeyboardInterrupt())
+    with pytest.raises(KeyboardInterrupt) as caught:
+        write(Local(make_sales(IDS)))
+    assert vars(caught.value)["counts"] == RowCounts(1000, unknown=500)
+
+
+@pytest.mark.parametrize("saved", [False, True])
+def test_bad_row_stops_the_write(shop: Shop, write: Any, tmp_path: Path, saved: bool) -> None:
+    items = pyarrow.array([None if number == 1234 else "lamp" for number in IDS])
+    sales = Local(make_sales(IDS).set_column(0, "item", items))
+    error = incomplete(write, sales, unprocessed_path=tmp_path if saved else None)
+    cause = error.__cause__
+    assert (type(cause), cause.column, error.unreached) == (DataError, "item", not saved)
+    arrived = shop.arrived()
+    assert error.counts.completed == len(arrived)
+    if saved:
+        assert arrived + read_saved(tmp_path / "not_admitted") == IDS
+        assert pyarrow.parquet.read_table(cause.file)["cents"][cause.row].as_py() == 1234
+
+
+def test_checkpoint_needs_idempotent_and_complete_tasks(shop: Shop, write: Any) -> None:
+    sales = Local(make_sales([1]), checkpoint=object())
+    with pytest.raises(InvalidArgumentError, match="idempotent") as caught:
+        write(sales)
+    assert vars(caught.value)["counts"] == RowCounts()
+    shop.node.control("cut", direction="in", kind="SubmitBatchRequest", when="before", count=100)
+    assert incomplete(write, sales, idempotent=True).unreached, "the task did not raise"
+
+
+def test_unusable_unprocessed_path_sends_nothing(shop: Shop, write: Any, tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    with pytest.raises(InvalidArgumentError, match="already has files"):
+        write(Local(make_sales(IDS)), unprocessed_path=tmp_path)
+
+    class Blocked(Local):
+        def write_datasink(self, sink: Any, **_: object) -> None:
+            (tmp_path / "new").touch()
+            super().write_datasink(sink)
+
+    error = incomplete(write, Blocked(make_sales(IDS)), unprocessed_path=tmp_path / "new")
+    assert isinstance(error.__cause__, OSError)
+    assert shop.arrived() == []
+
+
+@pytest.mark.parametrize("refusal", ["EndpointUnavailable", "NodeCapacityExhausted"])
+def test_temporary_refusal_moves_to_the_next_server(shop: Shop, write: Any, refusal: str) -> None:
+    for node in ("node-1", "node-2"):
+        rule = {"with": refusal, "node": node, "count": 100}
+        shop.node.control("answer", kind="OpenIngestorRequest", **rule)
+    assert write(Local(make_sales(IDS)), fields="item STRING, cents I64") == RowCounts(4000)
+
+
+def test_tensors_become_lists() -> None:
+    from ray.data.extensions import ArrowTensorArray
+
+    from nervix_ffi.ray._slices import iter_slices
+
+    cube = numpy.arange(24).reshape(4, 3, 2)
+    ragged = [numpy.arange(n * 2).reshape(n, 2) for n in (2, 0, 1, 3)]
+    columns = {"cube": cube, "flags": cube[:, 0] > 8, "ragged": ragged}
+    table = pyarrow.table({name: ArrowTensorArray.from_numpy(v) for name, v in columns.items()})
+    (unpacked,) = iter_slices([table.slice(1)], 1 << 20)
+    assert unpacked.to_pydict() == {
+        name: [tensor.tolist() for tensor in values[1:]] for name, values in columns.items()
+    }
 
 
 def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:
