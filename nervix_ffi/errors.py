@@ -65,7 +65,12 @@ class DataError(InvalidArgumentError):
         row: The row in that file, or else in the source, counted from 0 without the header.
         line: The line of a text file on which the row starts, counted from 1.
         column: The name of the field, or of the column if it has no field.
+        others: The further errors that ``Producer.validate`` found, at most 19.
     """
+
+    others: tuple[DataError, ...] = ()
+    #: The row's number in the whole source, if a load can skip it.
+    _source_row: int | None = None
 
     def __init__(
         self,
@@ -91,7 +96,8 @@ class DataError(InvalidArgumentError):
             location.append(f"row {self.row}")
         if self.column is not None:
             location.append(f'column "{self.column}"')
-        return printable_text(f"{', '.join(location)}: {self.reason}" if location else self.reason)
+        message = f"{', '.join(location)}: {self.reason}" if location else self.reason
+        return "\n".join([printable_text(message), *map(str, self.others)])
 
 
 class ConnectError(Error, ConnectionError):

@@ -38,13 +38,6 @@ class ArrowStreamExporter(Protocol):
     def __arrow_c_stream__(self, requested_schema: object = None) -> object: ...
 
 
-def empty_batch(schema: Any) -> Any:
-    """Return a pyarrow record batch that has the columns of a pyarrow schema and no rows."""
-    pyarrow = import_pyarrow()
-    columns = [pyarrow.nulls(0, field.type) for field in schema]
-    return pyarrow.RecordBatch.from_arrays(columns, schema=schema)
-
-
 def is_arrow(data: object) -> TypeGuard[ArrowArrayExporter | ArrowStreamExporter]:
     """Test for Arrow data. This is much faster than ``isinstance`` with a protocol."""
     return hasattr(data, "__arrow_c_stream__") or hasattr(data, "__arrow_c_array__")

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
+from nervix_ffi._data.validation import check_sizes
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, read_text
 from nervix_ffi._native.owner import Owner
-from nervix_ffi.errors import DataError
+from nervix_ffi.errors import DataError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
@@ -20,17 +22,34 @@ CoreOptions: TypeAlias = Mapping[str, Any]
 Report: TypeAlias = dict[str, Any]
 
 
+class BudgetError(DataError):
+    """The rows take more memory than one conversion may use. Fewer at a time may fit."""
+
+
 def convert_arrow(
     schema: Schema, data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions
 ) -> CData:
     """Return a native batch of all rows."""
-    batch, report = Owner("nx_batch", lib.nx_batch_release), Owner("nxx_text", lib.nxx_text_free)
+    pyarrow = sys.modules.get("pyarrow")
+    if pyarrow is not None and isinstance(data, pyarrow.RecordBatchReader):
+        # A stream whose columns do not fit is not read.
+        convert_arrow(schema, pyarrow.Table.from_batches([], data.schema), options)
+        try:
+            data = data.read_all()
+        except Exception as error:
+            raise DataError(f"the stream cannot be read: {error}") from error
+    check_sizes(data)
+    batch = Owner("nx_batch", lib.nx_batch_release)
+    report = Owner("nxx_text", lib.nxx_text_free)
     stream, _owner = export_stream(data)
-    check(
-        lib.nxx_batch_from_stream(
-            schema._native, stream, *_encode(options), batch.address, report.address
+    try:
+        check(
+            lib.nxx_batch_from_stream(
+                schema._native, stream, *_encode(options), batch.address, report.address
+            )
         )
-    )
+    except InvalidArgumentError as error:  # The stream is consumed, malformed or unsupported.
+        raise DataError(str(error)) from None
     if not batch:
         _read_report(report)
     return batch.pointer
@@ -76,7 +95,7 @@ def format_rows(data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOpt
 
 def relocate(error: DataError, file: str | None, row: int, line: int | None = None) -> DataError:
     """Restate an error in a part of a source, given the row and line at which that part starts."""
-    return DataError(
+    return type(error)(
         error.reason,
         file=file,
         row=None if error.row is None else row + error.row,
@@ -93,5 +112,6 @@ def _encode(options: CoreOptions) -> tuple[bytes, int]:
 def _read_report(out: Owner) -> Report:
     report: Report = json.loads(read_text(out))
     if "error" in report:
-        raise DataError(**report["error"])
+        details = report["error"]
+        raise (BudgetError if details.pop("too_large") else DataError)(**details)
     return report

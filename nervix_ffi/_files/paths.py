@@ -22,6 +22,7 @@ from urllib.parse import unquote_to_bytes
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._files.options import FORMATS
+from nervix_ffi._results.source import FileStart
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
 COMPRESSIONS = {".gz": "gzip", ".zst": "zstd", ".zstd": "zstd"}
@@ -59,6 +60,7 @@ class InputFile:
         open_raw: Opens the file in binary mode.
         partitions: The Hive folders in its path.
         is_regular: Whether it is a local file that can be opened more than once.
+        start: What identifies it to a resumed load.
     """
 
     name: str
@@ -66,6 +68,7 @@ class InputFile:
     open_raw: Callable[[], AbstractContextManager[Any]]
     partitions: Sequence[Partition] = ()
     is_regular: bool = False
+    start: FileStart = FileStart(None, 0)  # noqa: RUF009
 
     @contextmanager
     def open(self) -> Iterator[Any]:
@@ -154,6 +157,11 @@ def is_file(source: object) -> bool:
     return isinstance(source, (str, os.PathLike)) or _is_stream(source)
 
 
+def is_pipe(source: Any) -> bool:
+    """Return whether the source is an open file that cannot be rewound."""
+    return _is_stream(source) and not (hasattr(source, "seekable") and source.seekable())
+
+
 def _is_stream(source: object) -> bool:
     # The wrappers in tempfile are not IOBase.
     return isinstance(source, io.IOBase) or callable(getattr(source, "readinto", None))
@@ -165,7 +173,9 @@ def find_files(source: Any, file_format: str | None) -> list[InputFile]:
         raise TypeError("open the file in binary mode, or pass its path")
     if _is_stream(source):
         name = str(getattr(source, "name", "<stream>"))
-        return [InputFile(name, _choose_format(name, file_format), lambda: nullcontext(source))]
+        start = FileStart(None, 0 if is_pipe(source) else source.tell())
+        file_format = _choose_format(name, file_format)
+        return [InputFile(name, file_format, lambda: nullcontext(source), start=start)]
     if source == "-":
         return [InputFile("-", file_format or "jsonl", partial(open, 0, "rb", closefd=False))]
     return _list_files(os.fsdecode(source), file_format)
@@ -199,6 +209,7 @@ def _list_files(location: str, file_format: str | None) -> list[InputFile]:
                     partial(opener, str(path)),
                     list(_partitions(path, root)),
                     is_regular=not url and os.path.isfile(path),
+                    start=FileStart(name if url else os.path.abspath(name), 0),
                 )
             )
     if not files:

@@ -1,4 +1,4 @@
-"""Feeding a CSV or JSON Lines file to the core, block by block."""
+"""Feeding a CSV or JSON file to the core, block by block."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from nervix_ffi._data.convert import CoreOptions, Report, infer_columns, relocate
+from nervix_ffi._files.options import DELIMITERS, ReadOptions, get_quote
 from nervix_ffi._files.paths import InputFile
 from nervix_ffi.errors import DataError
 
@@ -17,12 +18,13 @@ T = TypeVar("T")
 BLOCK_BYTES = 1 << 20
 #: Far above any batch limit. It keeps an open quote from pulling a whole file into memory.
 MAX_ROW_BYTES = 64 << 20
-#: The rows that decide between delimiters if the header contains several.
-DELIMITER_SAMPLE_ROWS = 100
 
 #: The first line that Excel accepts as a declaration of the delimiter.
 _SEP_LINE = re.compile(rb'("?)sep=(?P<delimiter>[^"\r\n\x80-\xff])\1(\r\n?|\n|\Z)', re.IGNORECASE)
 _SEP_LINE_BYTES = len(b'"sep=;"\r\n')
+
+_LINE_END = re.compile(rb"\r\n?|\n")
+_NOT_BLANK = re.compile(rb"[^ \t\r\n]")
 
 _BYTE_ORDER_MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",
@@ -53,30 +55,38 @@ class TextReader:
     """The unread part of a text file as UTF-8. Call ``parse``, then ``advance``, until ``done``."""
 
     def __init__(
-        self, file: InputFile, stream: Any, encoding: str | None, options: CoreOptions
+        self, file: InputFile, stream: Any, options: ReadOptions, core_options: CoreOptions
     ) -> None:
         self._name = file.name
         self._stream = stream
         self._options = {
-            **options,
-            "format": "jsonl" if file.format == "jsonl" else "csv",
+            **core_options,
             "partitions": file.partitions,
             "partial": True,  # More text may follow the buffer.
         }
-        self._row, self._line = 0, 1
+        #: The number of rows that were consumed.
+        self.row = 0
+        self._line = 1
         self._needs_input = False
         self.done = False
+        self.delimiter: str | None = None
         head = stream.read(4)
-        self._decoder = self._choose_decoder(head, encoding)
-        self._buffer = memoryview(self._to_utf8(head).removeprefix(codecs.BOM_UTF8))
+        self._decoder = self._choose_decoder(head, options.get("encoding"))
+        self._buffer = memoryview(self._to_utf8(head.removeprefix(codecs.BOM_UTF8)))
         self._fill()
         for pattern, description in _BINARY_FORMATS.items():
             if re.match(pattern, self._buffer[:16].tobytes()):
                 raise DataError(f"the file is {description}", file=file.name)
-        if file.format != "jsonl":
-            declared = self._read_sep_line() or ("\t" if file.format == "tsv" else None)
-            delimiter = options.get("delimiter") or declared or self._find_delimiter()
-            self._options["delimiter"] = delimiter
+        self._skip_lines(options.get("skip_lines") or 0)
+        if file.format == "jsonl":
+            self._options["format"] = "json_array" if self._open_array() else "jsonl"
+            return
+        columns = options.get("columns")
+        header = None if columns is None else list(columns)
+        self._options["quote"] = get_quote(options)
+        declared = self._read_sep_line() or ("\t" if file.format == "tsv" else None)
+        self.delimiter = options.get("delimiter") or declared or self._find_delimiter(header)
+        self._options |= {"delimiter": self.delimiter, "header": header}
 
     def parse(self, function: Callable[[memoryview, CoreOptions], T], **options: object) -> T:
         """Apply a core function to the unread text, without consuming it."""
@@ -85,20 +95,28 @@ class TextReader:
         try:
             return function(self._buffer, self._options | options)
         except DataError as error:
-            raise relocate(error, self._name, self._row, self._line) from None
+            raise relocate(error, self._name, self.row, self._line) from None
 
     def advance(self, report: Report, max_rows: int | None = None) -> None:
         """Consume the text that a call of ``parse`` reported."""
         self._buffer = self._buffer[report["bytes"] :]
-        self._row += report["rows"]
+        self.row += report["rows"]
         self._line += report["lines"]
         self._options["header"] = report["header"]
         self._needs_input = report["rows"] != max_rows
         self.done = self._needs_input and not self._options["partial"]
 
+    def can_skip_row(self) -> bool:
+        """Return whether the end of the next row can be found."""
+        try:
+            self.parse(infer_columns, max_rows=1, skip=True)
+        except DataError:
+            return False
+        return True
+
     def error(self, reason: str) -> DataError:
         """Return an error about the next row."""
-        return DataError(reason, file=self._name, row=self._row, line=self._line)
+        return DataError(reason, file=self._name, row=self.row, line=self._line)
 
     def _fill(self) -> None:
         pending, stream = len(self._buffer), self._stream
@@ -131,6 +149,28 @@ class TextReader:
         except UnicodeError:
             raise self.error("the encoding needs a byte order, as in utf-16-le") from None
 
+    def _skip_lines(self, count: int) -> None:
+        while count and (self._buffer or self._options["partial"]):
+            end = _LINE_END.search(self._buffer)
+            length = end.end() if end else len(self._buffer)
+            if length == len(self._buffer) and self._options["partial"]:
+                self._buffer = self._buffer[-2:]  # The LF of a CR LF may be in the next block.
+                self._fill()
+                continue
+            self._buffer = self._buffer[length:]
+            self._line += 1
+            count -= 1
+
+    def _open_array(self) -> bool:
+        """Consume the opening bracket, if the file is one JSON array."""
+        while (first := _NOT_BLANK.search(self._buffer)) is None and self._options["partial"]:
+            self._fill()
+        if first is None or first[0] != b"[":
+            return False
+        self._line += len(_LINE_END.findall(self._buffer[: first.start()]))
+        self._buffer = self._buffer[first.end() :]
+        return True
+
     def _read_sep_line(self) -> str | None:
         """Consume a first line such as ``sep=;``, and return its delimiter."""
         while (
@@ -140,58 +180,37 @@ class TextReader:
         ):
             self._fill()
         line = _SEP_LINE.match(self._buffer[:_SEP_LINE_BYTES].tobytes())
-        if line is None:
+        if line is None or line["delimiter"].decode() == self._options["quote"]:
             return None
         self._buffer = self._buffer[line.end() :]
         self._line += 1
         return line["delimiter"].decode()
 
-    def _sample(self, delimiter: str, rows: int) -> Report | None:
-        """Parse the header and up to ``rows`` rows. Return None if they are malformed."""
+    def _split_first_row(self, delimiter: str) -> list[str]:
+        """Return the cells of the first row, or none if it is malformed."""
         while True:
             try:
-                report = self.parse(infer_columns, delimiter=delimiter, max_rows=rows)
+                cells = self.parse(infer_columns, delimiter=delimiter, max_rows=0)["header"]
             except DataError:
-                return None
-            complete = report["header"] and report["rows"] == rows
-            if complete or not self._options["partial"] or len(self._buffer) > MAX_ROW_BYTES // 4:
-                return report if report["header"] else None
+                return []
+            if cells or not self._options["partial"] or len(self._buffer) > MAX_ROW_BYTES // 4:
+                return cells or []
             self._fill()
 
-    def _find_delimiter(self) -> str:
-        candidates = [
-            delimiter
-            for delimiter in ",;\t"
-            if (sample := self._sample(delimiter, 0)) and len(sample["header"]) > 1
-        ]
-        if len(candidates) > 1:
-            return self._choose_delimiter(candidates)
-        if not candidates or candidates == [","] or self._is_only_in_header(candidates[0]):
-            return ","
-        return candidates[0]
-
-    def _choose_delimiter(self, candidates: list[str]) -> str:
-        """Decide by the first rows between delimiters that all split the header."""
-        samples = {
-            delimiter: sample
-            for delimiter in candidates
-            if (sample := self._sample(delimiter, DELIMITER_SAMPLE_ROWS))
-        }
-        if not samples:  # Reading will report the bad row.
-            return next((char for char in candidates if self._sample(char, 1)), candidates[0])
-        # Splitting inside a quoted name leaves stray quotes behind.
-        clean = [char for char, sample in samples.items() if '"' not in "".join(sample["header"])]
-        fitting = clean or list(samples)
-        if len(fitting) > 1 and samples[fitting[0]]["rows"]:
-            reason = f"the delimiter could be {' or '.join(map(repr, fitting))}; set it"
+    def _find_delimiter(self, columns: list[str] | None) -> str:
+        """Return the one delimiter that splits the first row, into ``columns`` if given."""
+        rows = {delimiter: self._split_first_row(delimiter) for delimiter in DELIMITERS}
+        found = [delimiter for delimiter, cells in rows.items() if len(cells) > 1]
+        if columns is not None:
+            fitting = [delimiter for delimiter in found if len(rows[delimiter]) == len(columns)]
+            found = [] if len(columns) == 1 else fitting or found[:1]
+        if quote := self._options["quote"]:
+            # Splitting inside a quoted cell leaves stray quotes behind.
+            found = [char for char in found if quote not in "".join(rows[char])] or found
+        if len(found) > 1:
+            reason = (
+                f"the delimiter could be {' or '.join(map(repr, found))}; set it, "
+                "or set skip_lines (--skip-lines) if lines precede the header"
+            )
             raise DataError(reason, file=self._name)
-        return fitting[0]
-
-    def _is_only_in_header(self, delimiter: str) -> bool:
-        """Return whether the file has a single column whose name contains the delimiter."""
-        if self._sample(delimiter, 1):
-            return False
-        header, sample = self._sample(",", 0), self._sample(",", DELIMITER_SAMPLE_ROWS)
-        if header is None or sample is None:
-            return False
-        return ord(delimiter) not in self._buffer[header["bytes"] : sample["bytes"]]
+        return found[0] if found else ","

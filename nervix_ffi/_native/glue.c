@@ -1,5 +1,6 @@
 /* Arrow callbacks that must be C functions: they can run on any thread and during shutdown. */
 #include <Python.h>
+#include <errno.h>
 #include <stdint.h>
 #include <stdlib.h>
 
@@ -8,6 +9,9 @@
 /* The stream moves data out of its table. The table's owner releases whatever is left. */
 static int nervix_table_schema(struct ArrowArrayStream *stream, struct ArrowSchema *out) {
   struct nervix_arrow_table *table = (struct nervix_arrow_table *)stream->private_data;
+  if (table->schema->release == NULL || table->array->release == NULL) {
+    return EINVAL;
+  }
   *out = *table->schema;
   table->schema->release = NULL;
   return 0;
@@ -22,7 +26,7 @@ static int nervix_table_next(struct ArrowArrayStream *stream, struct ArrowArray 
 
 static const char *nervix_table_error(struct ArrowArrayStream *stream) {
   (void)stream;
-  return NULL;
+  return "its capsules were already consumed";
 }
 
 static void nervix_table_release(struct ArrowArrayStream *stream) {

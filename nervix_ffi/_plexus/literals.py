@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from decimal import Decimal
 from itertools import chain, count
 
@@ -56,7 +57,9 @@ def _quote(text: str) -> str:
     except UnicodeEncodeError:
         raise ValueError("the string contains a lone surrogate") from None
     quotes = chain(["$$"], (f"$t{number}$" for number in count(1)))
-    quote = next(quote for quote in quotes if quote not in text + quote[:-1])
+    # A tag at the very end counts too: the closing delimiter would complete it.
+    taken = {f"${tag}$" for tag in re.findall(r"\$(t[0-9]+|)(?=\$|\Z)", text)}
+    quote = next(quote for quote in quotes if quote not in taken)
     return "".join((quote, text, quote))  # Formatting would use the name of an enum member.
 
 

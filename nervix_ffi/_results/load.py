@@ -10,6 +10,7 @@ from typing import BinaryIO, Literal, Protocol, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter
 from nervix_ffi._data.models import RowLike
+from nervix_ffi._results.source import SourceRecord
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, status_of
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.errors import InvalidArgumentError
@@ -26,8 +27,12 @@ class _Dataset(Protocol):
     def to_batches(self) -> object: ...
 
 
+class _Cursor(Protocol):
+    def fetchmany(self, size: int, /) -> object: ...
+
+
 #: A path, folder, glob, URL or binary file; Arrow data of any library, a polars LazyFrame or a
-#: pyarrow Dataset; or an iterable of rows, tables or paths.
+#: pyarrow Dataset; a DB-API cursor; or an iterable of rows, tables or paths.
 LoadSource: TypeAlias = (
     str
     | os.PathLike[str]
@@ -36,6 +41,7 @@ LoadSource: TypeAlias = (
     | ArrowStreamExporter
     | _LazyFrame
     | _Dataset
+    | _Cursor
     | Iterable[LoadItem | str | os.PathLike[str]]
 )
 
@@ -103,6 +109,7 @@ class LoadResult:
         self.skipped = skipped
         self.interrupted = interrupted
         self._ranges = _merge(ranges)
+        self._source: SourceRecord | None = None
 
     @property
     def ranges(self) -> list[RowRange]:
@@ -163,10 +170,10 @@ class LoadResult:
         return self if other == 0 else NotImplemented  # sum() starts with 0.
 
     def __reduce__(self) -> tuple[object, ...]:
-        return LoadResult, (self.ranges, self.skipped, self.interrupted)
+        return LoadResult, (self.ranges, self.skipped, self.interrupted), {"_source": self._source}
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, LoadResult) and self.__reduce__() == other.__reduce__()
+        return isinstance(other, LoadResult) and self.__reduce__()[:2] == other.__reduce__()[:2]
 
     def __repr__(self) -> str:
         return f"<LoadResult: {'; '.join(str(self).splitlines())}>"
@@ -197,6 +204,7 @@ class LoadRecord:
     def __init__(self, skip: int, resume: LoadResult | None, resend: Resend) -> None:
         resume = _check_resume(skip, resume, resend)
         self._skipped = resume.skipped
+        self.source = SourceRecord(resume._source)
         #: Ranges of the resumed load that this one is to send again.
         self._resending: list[RowRange] = []
         self._kept: list[RowRange] = []
@@ -229,6 +237,15 @@ class LoadRecord:
             self._sent = {rows.first: rows for rows in _merge(self._sent.values())}
             self._merge_at = _MIN_MERGE + 2 * len(self._sent)
 
+    def check_end(self) -> None:
+        """Refuse a source that has ended before the rows that were to be skipped or resent."""
+        expected = max([self._skipped, *(rows.stop for rows in (*self._kept, *self._resending))])
+        if self.source.rows < expected:
+            raise InvalidArgumentError(
+                f"the source has only {self.source.rows} rows, but the load resumes one with "
+                f"{expected} or more; pass the same rows, starting with the first"
+            )
+
     def failures(self) -> list[SubmissionOutcome]:
         """Return the outcomes of this load's batches that were not completed, in source order."""
         outcomes = (rows.outcome for rows in _merge(self._sent.values()))
@@ -246,7 +263,9 @@ class LoadRecord:
                     if (count := min(other.first, rows.stop) - offset) > 0:
                         ranges.append(RowRange(offset, count, rows.outcome))
                     offset = max(offset, other.stop)
-        return LoadResult(ranges, self._skipped, interrupted)
+        result = LoadResult(ranges, self._skipped, interrupted)
+        result._source = self.source
+        return result
 
     def _split(self, rows: RowRange) -> list[RowRange]:
         """Return a batch's rows. A refused resend leaves failed and unknown rows as they were."""

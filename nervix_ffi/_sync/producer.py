@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._data.batch import Batch, BatchData, IpcData, is_ipc, to_batch
 from nervix_ffi._enum import enum_or_int
-from nervix_ffi._files.batches import count_rows, iter_batches
+from nervix_ffi._files.batches import collect_errors, count_rows, is_single_pass, iter_batches
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -41,6 +41,7 @@ from nervix_ffi.enums import Admission, EndpointState
 from nervix_ffi.errors import (
     BatchFailed,
     ClosedError,
+    DataError,
     Error,
     InvalidArgumentError,
     ReopenRequiredError,
@@ -227,8 +228,9 @@ class Producer(Endpoint):
 
         Args:
             source: A file, folder, glob or URL; a DataFrame, LazyFrame, Dataset or other Arrow
-                data; or an iterable of dicts, tables or paths (guide: "Files and types"). The
-                asyncio API also takes asynchronous iterables, and reads others in a worker thread.
+                data; a DB-API cursor; or an iterable of dicts, tables or paths (guide: "Files and
+                types"). The asyncio API also takes asynchronous iterables, and reads others in a
+                worker thread.
             skip: The number of rows to leave out at the start of the source.
             resume: The result of an earlier load of the same rows in the same order. Only rows
                 that were never admitted are sent.
@@ -249,6 +251,7 @@ class Producer(Endpoint):
         Raises:
             BatchFailed: Rows that this call sent were not completed.
             DataError: A row is malformed or does not fit ``schema``. Earlier rows may be sent.
+            InvalidArgumentError: The source is evidently not the one that ``resume`` came from.
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
@@ -256,7 +259,7 @@ class Producer(Endpoint):
         deadline = Deadline(timeout, cancel)
         record = LoadRecord(skip, resume, resend)
         batches: InFlight[range] = InFlight(self)
-        reader = self._open_source(source, record.skip, cast, options)
+        reader = self._open_source(source, record, cast, options)
         warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
         has_new_failures = False
 
@@ -276,6 +279,8 @@ class Producer(Endpoint):
                 logger.warning("%r: the load continues after failures: %s", self, batches.counts)
 
         try:
+            if is_single_pass(source):
+                record.source.add_iterator(source)
             total = _progress_total(progress, source, options)
             while (item := reader.read(deadline)) is not None:
                 first, batch = item
@@ -291,6 +296,7 @@ class Producer(Endpoint):
                 collect(wait=ordered)
             while batches:
                 collect(wait=True)
+            record.check_end()
             result = record.result(reader.position)
             failures = record.failures()
         except BaseException as error:
@@ -333,20 +339,23 @@ class Producer(Endpoint):
 
         Raises:
             DataError: A row is malformed or does not fit ``schema`` (guide: "Files and types").
+                This is the first of up to 20 errors; its ``others`` has the rest.
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
         """
         deadline, rows = Deadline(timeout, cancel), 0
-        skipped = LoadRecord(skip, None, ()).skip
+        record = LoadRecord(skip, None, ())
         total = _progress_total(progress, source, options)
-        reader = self._open_source(source, skipped, cast, options)
-        try:
-            while (item := reader.read(deadline)) is not None:
-                rows += len(item[1])
-                if progress is not None:
-                    call_back(progress, skip + rows, total)
-        finally:
-            reader.close()
+        with collect_errors() as errors:
+            reader = self._open_source(source, record, cast, options, errors)
+            try:
+                while (item := reader.read(deadline)) is not None:
+                    rows += len(item[1])
+                    if progress is not None:
+                        call_back(progress, skip + rows, total)
+            finally:
+                reader.close()
+        record.check_end()
         return rows
 
     def _interrupt_load(
@@ -381,10 +390,16 @@ class Producer(Endpoint):
                 logger.warning("%r: the load was interrupted: %s", self, result)
 
     def _open_source(
-        self, source: object, skip: list[range], cast: bool, options: ReadOptions
+        self,
+        source: object,
+        record: LoadRecord,
+        cast: bool,
+        options: ReadOptions,
+        errors: list[DataError] | None = None,
     ) -> BatchReader:
         split = partial(iter_batches, schema=self.schema, grant=self.grant, options=options)
-        return BatchReader(source, partial(split, cast=cast, skip=skip))
+        split = partial(split, cast=cast, skip=record.skip, seen=record.source, errors=errors)
+        return BatchReader(source, split)
 
     def batch(self, data: BatchData, *, cast: bool = False) -> Batch:
         """Convert data to a batch of the ingestor's fields, without sending it.

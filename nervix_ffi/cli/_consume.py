@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
+from collections import OrderedDict
 from contextlib import nullcontext
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -17,21 +20,47 @@ from nervix_ffi._platform import sync_directory
 from nervix_ffi.cli._common import as_json, open_session, with_connection
 from nervix_ffi.cli._output import err, out, print_json, print_status
 
+#: The number of recent files that a redelivery can replace.
+REMEMBERED_FILES = 100_000
 
-def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
-    """Write a delivery to its own file, atomically and durably."""
-    path = folder / f"{delivery.identity.hex()}.{file_format}"
-    part = path.with_name(f".part-{os.getpid()}-{path.name}")
-    try:
-        with Writer(part, file_format, delivery.schema) as writer:
-            writer.add(delivery)
-        with part.open("rb+") as file:
-            os.fsync(file.fileno())
-        part.replace(path)
-    finally:
-        part.unlink(missing_ok=True)
-    sync_directory(folder)
-    return path
+_FILE_NAME = re.compile(r"(\d{12})-([0-9a-f]+)\.\w+")
+
+
+class _Folder:
+    """Files named ``NUMBER-IDENTITY``, which sort in the order of their first delivery."""
+
+    def __init__(self, path: Path, file_format: str) -> None:
+        self._path = path
+        self._format = file_format
+        self._numbers: OrderedDict[str, int] = OrderedDict()
+        self._modified_ns: int | None = None
+
+    def store(self, delivery: Delivery) -> Path:
+        """Write a delivery to its own file, atomically and durably."""
+        path = self._choose_path(delivery.identity.hex())
+        part = path.with_name(f".part-{os.getpid()}-{path.name}")
+        try:
+            with Writer(part, self._format, delivery.schema) as writer:
+                writer.add(delivery)
+            with part.open("rb+") as file:
+                os.fsync(file.fileno())
+            part.replace(path)
+            self._modified_ns = self._path.stat().st_mtime_ns
+        finally:
+            part.unlink(missing_ok=True)
+        sync_directory(self._path)
+        return path
+
+    def _choose_path(self, identity: str) -> Path:
+        if self._path.stat().st_mtime_ns != self._modified_ns:  # Another process was here.
+            matches = filter(None, map(_FILE_NAME.fullmatch, os.listdir(self._path)))
+            found = {match[2]: int(match[1]) for match in matches} | self._numbers
+            self._numbers = OrderedDict(sorted(found.items(), key=itemgetter(1)))
+        last = next(reversed(self._numbers.values()), 0)
+        number = self._numbers.setdefault(identity, last + 1)
+        while len(self._numbers) > REMEMBERED_FILES:
+            self._numbers.popitem(last=False)
+        return self._path / f"{number:012}-{identity}.{self._format}"
 
 
 @click.command()
@@ -77,10 +106,12 @@ def consume(
 ) -> None:
     """Write each delivery of EMITTER to a file and print its name, until Ctrl-C.
 
-    A delivery is acknowledged once it is on disk, and a redelivery replaces its file. With -o - it
-    is acknowledged once it is printed, and a redelivery is printed again.
+    The files are numbered, so that load --ordered replays them in order. A delivery is acknowledged
+    once it is on disk, and a redelivery replaces its file. With -o - it is acknowledged once it is
+    printed, and a redelivery is printed again.
     """
     folder, to_stdout = Path(output or emitter), output == "-"
+    files = _Folder(folder, file_format)
     if to_stdout and file_format not in TEXT_FORMATS:
         raise click.UsageError(f"-o - needs one of the formats {', '.join(TEXT_FORMATS)}.")
     with (
@@ -105,7 +136,7 @@ def consume(
                         stdout.flush()
                 else:
                     with delivery:
-                        path = _store(delivery, folder, file_format)
+                        path = files.store(delivery)
                     if json:
                         print_json({"file": str(path), "rows": len(delivery)})
                     else:

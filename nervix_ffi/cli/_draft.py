@@ -12,11 +12,12 @@ from nervix_ffi._data.convert import field_name
 from nervix_ffi._files.draft import draft_schema
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._files.paths import COMPRESSIONS
+from nervix_ffi.cli._output import print_status
 from nervix_ffi.cli._read_options import with_read_options
 
 _GRAPH = """\
-CREATE UNPACED DOMAIN trial;
-USE trial;
+CREATE UNPACED DOMAIN {relay};
+USE {relay};
 CREATE SCHEMA {relay}_row (
   {fields}
 );
@@ -31,7 +32,7 @@ START;
 
 
 def relay_name(source: str) -> str:
-    """Name a relay after a file or folder."""
+    """Name a domain and its relay after a file or folder."""
     path = PurePath(re.sub(r"^\w+://([^/]*@)?|[*?].*", "", source))
     stem = PurePath(path.stem).stem if path.suffix.lower() in COMPRESSIONS else path.stem
     name = field_name(f"rows {stem}").removeprefix("rows_")[:100]
@@ -39,24 +40,35 @@ def relay_name(source: str) -> str:
     return name if valid else f"rows_{name}"
 
 
-def draft_graph(sources: Sequence[str], options: ReadOptions) -> str:
+def _warn(message: str) -> None:
+    print_status(f"Warning: {message}", "yellow")
+
+
+def draft_graph(sources: Sequence[str], options: ReadOptions, *, header: bool = False) -> str:
     """Return the statements of a graph that ingests the files."""
-    fields = ",\n  ".join(map(str, draft_schema(sources, options).fields))
+    schema = draft_schema(sources, options, header=header, warn=_warn)
+    fields = ",\n  ".join(map(str, schema.fields))
     return _GRAPH.format(relay=relay_name(sources[0]), fields=fields)
 
 
 @click.command()
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
+@click.option(
+    "--header", is_flag=True, help="The first line is the header, even if it looks like data."
+)
 @with_read_options(conversion=False)
-def draft(sources: tuple[str, ...], options: ReadOptions) -> None:
+def draft(sources: tuple[str, ...], header: bool, options: ReadOptions) -> None:
     """Print a graph for the rows of files, folders, globs or URLs.
 
     Every row is scanned. A column gets a type only if no value loses information in it, and STRING
-    otherwise. Pass the same options to load.
+    otherwise. The domain and the relay are named after the first SOURCE. Pass the same options to
+    load, apart from --header.
 
     \b
     nervix draft sales.csv > sales.plexus
     nervix run sales.plexus
-    nervix load -d trial sales_in sales.csv
+    nervix load -d sales sales_in sales.csv
     """  # noqa: D301 (click needs a literal backspace)
-    click.echo(draft_graph(sources, options), nl=False)
+    if header and options.get("columns"):
+        raise click.UsageError("To replace the header with --columns, pass --skip-lines 1.")
+    click.echo(draft_graph(sources, options, header=header), nl=False)

@@ -58,7 +58,7 @@ def _progress_bar(name: str) -> Iterator[Callable[[int, int | None], None] | Non
     "--skip", type=click.IntRange(0), default=0, help="Skip this many rows, to resume a load."
 )
 @click.option("--ordered", is_flag=True, help="Keep the rows in order. This is slower.")
-@click.option("--dry-run", is_flag=True, help="Validate every row and send nothing.")
+@click.option("--dry-run", is_flag=True, help="Send nothing, and list the first 20 errors.")
 @with_read_options(conversion=True)
 @as_json
 @with_connection
@@ -73,7 +73,7 @@ def load(
     options: ReadOptions,
     json: bool,
 ) -> None:
-    """Send CSV, TSV, JSON Lines, Parquet or Arrow files to INGESTOR.
+    """Send CSV, TSV, JSON, JSON Lines, Parquet or Arrow files to INGESTOR.
 
     A SOURCE is a file, a folder, a quoted glob, an object store URL, or - for standard input (JSON
     Lines unless --format is given). Columns are matched to fields by name, ignoring case.
@@ -111,7 +111,7 @@ def load(
                         )
             except BaseException as error:
                 result = results[index] if results[index:] else getattr(error, "load_result", None)
-                _report(name, "stopped", result or LoadResult(skipped=skip), json, error)
+                _report(name, "stopped", result or LoadResult(skipped=skip), json, error, dry_run)
                 for remaining in names[index + 1 :]:
                     _report(remaining, "not_started", LoadResult(), json)
                 raise
@@ -138,14 +138,38 @@ def _display_name(source: str) -> str:
     return f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path}"
 
 
+def _print_hint(name: str, result: LoadResult, error: BaseException) -> None:
+    offset = result.resume_offset
+    if not offset:
+        return
+    if not isinstance(error, DataError):
+        print_status(f"To resume, load {name} with --skip {offset}.")
+    elif error._source_row == offset:
+        print_status(
+            f"To resume, correct the row and load {name} with --skip {offset}, "
+            f"or leave the row out with --skip {offset + 1}."
+        )
+    elif offset > result.skipped:
+        print_status(f"To resume, correct the data and load {name} with --skip {offset}.")
+
+
+def _describe(error: DataError) -> dict[str, Any]:
+    return {key: getattr(error, key) for key in ("reason", "file", "row", "line", "column")}
+
+
 def _report(
-    name: str, status: str, result: LoadResult, json: bool, error: BaseException | None = None
+    name: str,
+    status: str,
+    result: LoadResult,
+    json: bool,
+    error: BaseException | None = None,
+    dry_run: bool = False,
 ) -> None:
     if not json:
         summary = "not started" if status == "not_started" else result
         out.print(Text(f"{printable(name)}: {summary}", "" if status == "completed" else "yellow"))
-        if error is not None and result.resume_offset:
-            print_status(f"To resume, load {name} with --skip {result.resume_offset}.")
+        if error is not None and not dry_run:
+            _print_hint(name, result, error)
         return
     report: dict[str, Any] = {
         "file": name,
@@ -165,5 +189,6 @@ def _report(
     if error is not None:
         report["error"] = {"message": str(error) or "interrupted"}
     if isinstance(error, DataError):
-        report["error"] |= {key: getattr(error, key) for key in ("file", "row", "line", "column")}
+        report["errors"] = [_describe(each) for each in (error, *error.others)]
+        report["error"] |= report["errors"][0]
     print_json(report)

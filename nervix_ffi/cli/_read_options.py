@@ -16,7 +16,19 @@ Command = Callable[..., Any]
 _PARSING = (
     click.option("-f", "--format", type=click.Choice(FORMATS), help="Override the file suffix."),
     click.option("--encoding", metavar="NAME", help="The text encoding. UTF-8 by default."),
+    click.option(
+        "--skip-lines",
+        type=click.IntRange(0),
+        metavar="N",
+        help="Ignore the first N lines of each text file, such as a title above the header.",
+    ),
+    click.option(
+        "--columns", metavar="A,B,...", help="The column names of CSV files that have no header."
+    ),
     click.option("--delimiter", metavar="CHAR", help="The CSV delimiter. Write a tab as '\\t'."),
+    click.option(
+        "--quote", metavar="CHAR", help="The CSV quote, or none if cells are never quoted."
+    ),
     click.option(
         "--null",
         "null_values",
@@ -48,9 +60,16 @@ def with_read_options(*, conversion: bool) -> Callable[[Command], Command]:
     def decorate(function: Command) -> Command:
         @functools.wraps(function)
         def command(*arguments: Any, **values: Any) -> Any:
+            quote = values.pop("quote")
             options: Any = {
                 name: values.pop(name, None) or None for name in ReadOptions.__annotations__
             }
+            if quote is None:
+                del options["quote"]
+            else:
+                options["quote"] = None if quote.lower() == "none" else quote
+            if options["columns"]:
+                options["columns"] = [name.strip() for name in options["columns"].split(",")]
             pairs = options["rename"] or ()
             if not all("=" in pair for pair in pairs):
                 raise click.UsageError("Write --rename as COLUMN=FIELD.")

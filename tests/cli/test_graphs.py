@@ -35,7 +35,7 @@ def test_a_file_loads_into_its_drafted_graph(nervix: Nervix, tmp_path: Path) -> 
     assert drafted.returncode == 0
     with (
         LoopbackNode(load=drafted.stdout) as node,
-        connect(node.uri, domain="trial") as session,
+        connect(node.uri, domain="rows_2024_sales") as session,
         session.open_producer("rows_2024_sales_in") as producer,
     ):
         assert str(producer.schema) == "zip_code STRING OPTIONAL, cents I64 OPTIONAL"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 import signal
 import subprocess
 import time
@@ -217,6 +218,28 @@ def test_redelivery_replaces_file(
     )
     consumed = [json.loads(Path(file).read_text())["cents"] for file in set(files)]
     assert sorted(consumed) == [2000, 3000]
+
+
+def test_consumed_files_sort_in_order_across_restarts(nervix: Nervix, tmp_path: Path) -> None:
+    folder = tmp_path / "ledger"
+    folder.mkdir()
+    (folder / f"{9:012}-ff.jsonl").write_text('{"cents": 1}')
+    for cents in (2000, 3000):
+        nervix("load", "till", "-", input=json.dumps({"item": "lamp", "cents": cents}))
+        assert nervix("consume", "ledger", "-o", folder, "-n", 1).returncode == 0
+    files = sorted(folder.iterdir())
+    assert [json.loads(file.read_text())["cents"] for file in files] == [1, 2000, 3000]
+
+
+def test_hints_after_a_bad_row_work(nervix: Nervix, tmp_path: Path) -> None:
+    path = tmp_path / "rows.csv"
+    path.write_text("Sales\n" + "lamp,1\n" * 17_000 + '"desk,free\nrug,1\nmat,free\n')
+    load = "load", "till", path, "--skip-lines", 1, "--columns", "item,cents", "--quote", "none"
+    report = json.loads(nervix(*load, "--dry-run", "--json").stdout)
+    assert [error["line"] for error in report["errors"]] == [17_002, 17_004]
+    result = nervix(*load)
+    assert re.findall(r"--skip\s+(\d+)", result.stderr) == ["17000", "17001"]
+    assert json.loads(nervix(*load, "--skip", 17_001, "--json").stdout)["rows"] == 1
 
 
 def test_csv_quickstart(started: Started, nervix: Nervix, tmp_path: Path) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import io
 import json
+import pickle
 import re
 from pathlib import Path
 from typing import Any
@@ -109,11 +111,56 @@ def test_source_error_keeps_earlier_rows(node: LoopbackNode) -> None:
             quick.load(source())
         assert caught.value.row == 40_000
         loaded = caught.value.load_result
-        assert loaded.rows + sum(part.count for part in loaded.unknown) == 32_768
+        assert loaded.rows + sum(part.count for part in loaded.unknown) == 40_000
         with pytest.raises(TypeError):
             quick.load(5)  # type: ignore[arg-type]
         with pytest.raises(FileNotFoundError):
             quick.load("rows.xlsx")
+
+
+def interrupt(quick: nervix_ffi.Producer, source: Any, **options: Any) -> nervix_ffi.LoadResult:
+    """Load the first batch of a source, and return the result."""
+    with pytest.raises(ZeroDivisionError) as caught:
+        quick.load(source, ordered=True, progress=lambda *_: 1 / 0, **options)
+    result: nervix_ffi.LoadResult = vars(caught.value)["load_result"]
+    return result
+
+
+def test_resume_refuses_a_file_that_has_moved(node: LoopbackNode) -> None:
+    file = io.BytesIO(b"title\nid\n" + b"1\n" * 20_000)
+    file.readline()
+    with connect(node) as session, producer(session) as quick:
+        first = pickle.loads(pickle.dumps(interrupt(quick, file, format="csv")))
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"seek\(6\)") as caught:
+            quick.load(file, format="csv", resume=first)
+        assert caught.value.load_result == first
+        file.seek(6)
+        assert quick.load(file, format="csv", resume=caught.value.load_result).rows == 20_000
+
+
+def test_resume_refuses_other_files(node: LoopbackNode, tmp_path: Path) -> None:
+    a, b, c = (tmp_path / f"{name}.csv" for name in "abc")
+    for path in (b, c):
+        path.write_text("id\n1\n")
+    with connect(node) as session, producer(session) as quick:
+        first = interrupt(quick, tmp_path)
+        a.write_text("id\n1\n")
+        for source in (tmp_path, [c, b], b, [b, c, a], iter([a, c])):
+            with pytest.raises(nervix_ffi.InvalidArgumentError, match="files differ"):
+                quick.load(source, resume=first)
+        assert counts(node)["batches"]["received"] == 1
+        assert quick.load([b, c], resume=first).rows == 2
+
+
+def test_resume_refuses_a_spent_or_short_source(node: LoopbackNode) -> None:
+    with connect(node) as session, producer(session) as quick:
+        for source in (iter(ROWS), (row for row in ROWS), TABLE.to_reader(100)):
+            first = interrupt(quick, source)
+            with pytest.raises(nervix_ffi.InvalidArgumentError, match="already read"):
+                quick.load(source, resume=first)
+        for options in ({"resume": first}, {"skip": 100}):
+            with pytest.raises(nervix_ffi.InvalidArgumentError, match="only 99 rows"):
+                quick.load(ROWS[:99], **options)  # type: ignore[arg-type]
 
 
 def test_validate_sends_nothing(node: LoopbackNode) -> None:

@@ -4,8 +4,10 @@
 //! to field types. Errors never contain a value, because it may be sensitive.
 
 mod arrow;
+mod budget;
 mod column;
 mod csv;
+mod foreign;
 mod infer;
 mod json;
 mod names;
@@ -31,6 +33,8 @@ pub struct DataError {
     pub row: Option<usize>,
     /// The line on which the row starts, counted from 0 within the text of this call.
     pub line: Option<usize>,
+    /// The memory budget ran out, so fewer rows at a time may succeed.
+    pub too_large: bool,
 }
 
 impl DataError {
@@ -45,6 +49,13 @@ impl DataError {
         Self {
             column: Some(column.to_owned()),
             ..Self::new(reason)
+        }
+    }
+
+    fn too_large(column: &str) -> Self {
+        Self {
+            too_large: true,
+            ..Self::in_column(column, budget::TOO_LARGE)
         }
     }
 
@@ -64,5 +75,9 @@ impl From<Refusal> for DataError {
 
 /// The result of converting one value. The reason is static, so it cannot leak the value.
 type Converted<T = ()> = Result<T, &'static str>;
+
+/// Bounds the memory for splitting one row of text.
+const MAX_CELLS: usize = 1 << 20;
+const TOO_MANY_CELLS: &str = "the row has more than a million cells";
 
 const OUT_OF_RANGE: &str = "the value is out of range";

@@ -19,8 +19,9 @@ use nervix_wire::{Cells, CheckedRows, Part};
 use crate::fields::{data_type, item, length, UTC};
 use crate::{Batch, Refusal};
 
-/// Limits fixed-size list elements: a null list is tiny in a frame but fully allocated in Arrow.
-const MAX_ELEMENTS: usize = 1 << 23;
+/// Limits the placeholders in all columns together: a null fixed-size list is tiny in a frame, but
+/// fully allocated in Arrow.
+const MAX_PADDING_ELEMENTS: usize = 1 << 23;
 
 impl Batch {
     /// A batch without rows.
@@ -73,16 +74,10 @@ impl Batch {
         events: &[&CheckedRows],
         part: Part,
     ) -> Result<Self, Refusal> {
+        let mut padding = 0;
         let column = |(index, field): (usize, &RowField)| {
             let cells = events.iter().filter_map(|rows| rows.cells(part, index));
-            let result = match field.sensitive {
-                true => redacted_array(&field.field_type, count),
-                false => array(
-                    &field.field_type,
-                    &cells.collect::<Vec<_>>(),
-                    field.nullable,
-                ),
-            };
+            let result = column_array(field, &cells.collect::<Vec<_>>(), count, &mut padding);
             result.map_err(|reason| {
                 Refusal::Type(format!("the column {:?}: {}", field.name, reason.message()))
             })
@@ -97,28 +92,42 @@ fn arrow_error(error: &ArrowError) -> Refusal {
     Refusal::Type(format!("it does not fit Arrow: {error}"))
 }
 
-fn redacted_array(field_type: &FieldType, count: usize) -> Result<ArrayRef, Refusal> {
-    let kind = data_type(field_type)?;
-    check_size(&kind, count)?;
-    Ok(new_null_array(&kind, count))
+/// Converts the cells of a column, and adds the elements of its null lists to `padding`.
+fn column_array(
+    field: &RowField,
+    parts: &[Cells<'_>],
+    count: usize,
+    padding: &mut usize,
+) -> Result<ArrayRef, Refusal> {
+    let kind = data_type(&field.field_type)?;
+    if matches!(kind, DataType::FixedSizeList(..)) {
+        let present = parts.iter().flat_map(Cells::present).filter(|valid| *valid);
+        let nulls = if field.sensitive {
+            count
+        } else {
+            count.saturating_sub(present.count())
+        };
+        *padding = padding.saturating_add(nulls.saturating_mul(fixed_elements(&kind)));
+    }
+    if *padding > MAX_PADDING_ELEMENTS {
+        return Err(Refusal::Type(format!(
+            "null lists would take more than {MAX_PADDING_ELEMENTS} elements"
+        )));
+    }
+    match field.sensitive {
+        true => Ok(new_null_array(&kind, count)),
+        false => array(&field.field_type, parts, field.nullable),
+    }
 }
 
-/// Refuses a count of rows whose nulls would take far more memory than the frame they came in.
-fn check_size(kind: &DataType, count: usize) -> Result<(), Refusal> {
-    let mut elements = Some(count);
-    let mut level = kind;
-    while let DataType::FixedSizeList(item, length) = level {
-        let length = usize::try_from(*length).ok();
-        elements = elements
-            .zip(length)
-            .and_then(|(count, length)| count.checked_mul(length));
-        level = item.data_type();
-    }
-    match elements {
-        Some(elements) if elements <= MAX_ELEMENTS => Ok(()),
-        _ => Err(Refusal::Type(format!(
-            "its null lists would take more than {MAX_ELEMENTS} elements"
-        ))),
+/// The number of innermost elements in one value.
+fn fixed_elements(kind: &DataType) -> usize {
+    match kind {
+        DataType::FixedSizeList(item, length) => {
+            let length = usize::try_from(*length).unwrap_or(usize::MAX);
+            length.saturating_mul(fixed_elements(item.data_type()).max(1))
+        }
+        _ => 1,
     }
 }
 
@@ -140,7 +149,6 @@ fn array(field_type: &FieldType, parts: &[Cells<'_>], nullable: bool) -> Result<
     let scalar = match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => scalar.scalar,
         FieldTypeShape::FixedListFieldType(list) => {
-            check_size(&data_type(field_type)?, count)?;
             let size = usize::try_from(list.length).unwrap_or(usize::MAX);
             let elements: Vec<_> = parts.iter().map(|part| part.elements(size)).collect();
             let elements = array(&list.element, &elements, false)?;

@@ -21,6 +21,9 @@ use crate::convert::put_batch;
 use crate::event::type_error;
 use crate::text::TextObject;
 
+/// Limits recursion. Arrow's own readers have the same limit.
+const MAX_DEPTH: usize = 64;
+
 /// struct ArrowArrayStream. Its release callback is called when it is dropped.
 #[repr(C)]
 pub(crate) struct ArrowArrayStream {
@@ -62,10 +65,15 @@ impl ArrowArrayStream {
 
     fn schema(&mut self) -> FfiResult<FFI_ArrowSchema> {
         let mut schema = FFI_ArrowSchema::empty();
-        let call = self.get_schema.ok_or_else(released_error)?;
+        // A released stream keeps its other callbacks, which must not be called.
+        let call = self
+            .release
+            .and(self.get_schema)
+            .ok_or_else(released_error)?;
         // SAFETY: the stream follows the C stream interface, and `schema` is writable.
         let code = unsafe { call(self, &mut schema) };
         self.check_status(code)?;
+        check_schema(&schema, 0)?;
         Ok(schema)
     }
 
@@ -79,10 +87,11 @@ impl ArrowArrayStream {
         if array.is_released() {
             return Ok(None);
         }
-        check_lengths(&array)?;
+        check_array(&array, 0)?;
         // SAFETY: the host's arrays follow the C data interface.
         let array = unsafe { from_ffi_and_data_type(array, data_type.clone()) };
         let array = array.map_err(|error| invalid(format!("an array cannot be read: {error}")))?;
+        check_buffers(&array)?;
         Ok(Some(array))
     }
 
@@ -150,15 +159,46 @@ fn released_error() -> nervix_engine::Error {
     invalid("the stream was already released")
 }
 
+/// Rejects a schema whose pointers are no longer valid, or which is nested without end.
+fn check_schema(schema: &FFI_ArrowSchema, depth: usize) -> FfiResult {
+    if schema.release().is_none() {
+        return Err(invalid("the schema was already consumed"));
+    }
+    if depth > MAX_DEPTH {
+        return Err(invalid("the schema is nested too deeply"));
+    }
+    (schema.children().chain(schema.dictionary()))
+        .try_for_each(|child| check_schema(child, depth + 1))
+}
+
 /// Rejects impossible lengths before they are used to compute buffer sizes.
-fn check_lengths(array: &FFI_ArrowArray) -> FfiResult {
-    for length in [array.len(), array.offset(), array.num_children()] {
+fn check_array(array: &FFI_ArrowArray, depth: usize) -> FfiResult {
+    if array.is_released() {
+        return Err(invalid("an array was already consumed"));
+    }
+    if depth > MAX_DEPTH {
+        return Err(invalid("an array is nested too deeply"));
+    }
+    for length in [
+        array.len(),
+        array.offset(),
+        array.num_children(),
+        array.num_buffers(),
+    ] {
         if u32::try_from(length).is_err() {
             return Err(invalid("an array has a negative length or is too long"));
         }
     }
-    array.dictionary().map_or(Ok(()), check_lengths)?;
-    (0..array.num_children()).try_for_each(|index| check_lengths(array.child(index)))
+    let children = (0..array.num_children()).map(|index| array.child(index));
+    (children.chain(array.dictionary())).try_for_each(|child| check_array(child, depth + 1))
+}
+
+/// Rejects a negative last offset, which arrow-rs takes for the size of a buffer.
+fn check_buffers(array: &ArrayData) -> FfiResult {
+    if (array.buffers().iter()).any(|buffer| isize::try_from(buffer.len()).is_err()) {
+        return Err(invalid("an array has a negative offset"));
+    }
+    array.child_data().iter().try_for_each(check_buffers)
 }
 
 /// Moves the stream out and leaves a released one behind, even if the call fails.

@@ -16,8 +16,15 @@ fn error_report(error: &DataError) -> Value {
         column,
         row,
         line,
+        too_large,
     } = error;
-    json!({"error": {"reason": reason, "column": column, "row": row, "line": line}})
+    json!({"error": {
+        "reason": reason,
+        "column": column,
+        "row": row,
+        "line": line,
+        "too_large": too_large,
+    }})
 }
 
 fn text_report(consumed: &Consumed, columns: &[InferredColumn]) -> Value {
@@ -27,6 +34,12 @@ fn text_report(consumed: &Consumed, columns: &[InferredColumn]) -> Value {
             "field_name": column.field_name,
             "unique_name": column.unique_name,
             "types": column.types(),
+            "header_types": column.header_types(),
+            "repeats_header": column.repeats_header,
+            "spans_lines": column.spans_lines,
+            "null_markers": column.null_markers,
+            "fewest_places": column.fewest_places,
+            "padded_places": column.padded_places,
         })
     };
     let columns: Vec<Value> = columns.iter().map(describe).collect();

@@ -21,12 +21,13 @@ def batches(
     skip: Any = (),
     max_rows: int = 65_536,
     max_bytes: int = 4 << 20,
+    errors: list[DataError] | None = None,
     **options: Any,
 ) -> Iterator[Batch]:
     """Yield the batches that a load would send. Without fields, use the source's draft."""
     schema = batch_schema(fields or draft_schema([source], options))
     grant: Any = SimpleNamespace(max_batch_rows=max_rows, max_batch_bytes=max_bytes)
-    for _, batch in iter_batches(source, schema, grant, options=options, skip=skip):
+    for _, batch in iter_batches(source, schema, grant, options=options, skip=skip, errors=errors):
         assert 0 < len(batch) <= max_rows
         assert len(batch.ipc) <= max_bytes
         yield batch

@@ -46,6 +46,7 @@ TABLE: list[tuple[Any, ...]] = [
     ("F64", str(2**200), 2.0**200),
     *(("F64", bad, REFUSED) for bad in (2**53 + 1, 2**63 - 1, str(2**53 + 1), "1e999", "1e-999")),
     ("F64", Decimal("0.12345678901234567891"), REFUSED),
+    ("F64", Decimal("-99092263603006.13"), REFUSED),
     ("F32", "0.1", float(np.float32(0.1))),
     *(("F32", bad, REFUSED) for bad in (2**24 + 1, "16777217", 1e39, "1e39")),
     *(("BOOL", text, True) for text in ("true", "T", "1", "Yes")),

@@ -127,10 +127,10 @@ def test_any_csv_table_loads_into_its_draft(
     with path.open("w", newline="", encoding=encoding) as file:
         csv.writer(file, delimiter=delimiter, quoting=quoting).writerows([header, *rows])
     # Only a single column, or names that contain delimiters, leave the delimiter open.
-    is_clear = len(header) > 1 and not re.search("[,;\t]", "".join(header))
+    is_clear = len(header) > 1 and not re.search("[,;\t|]", "".join(header))
     options: Any = {} if is_clear else {"delimiter": delimiter}
     with patch.object(text, "BLOCK_BYTES", block):
-        schema = draft_schema([path], options)
+        schema = draft_schema([path], options, header=True)
         loaded = read(path, schema, **options)
     assert all(re.fullmatch(r"[a-z_][a-z0-9_]{0,127}", name) for name in schema.names)
     for row, actual in zip(rows, loaded, strict=True):
@@ -150,6 +150,17 @@ def test_any_csv_table_loads_into_its_draft(
         ("csv", ["2024-01-31", "2024-01-31 09:30:00"], "DATETIME"),
         *(("csv", ["1.5", odd], "STRING") for odd in ("01067", "+49", " 1", str(2**53 + 1), "NA")),
         ("csv", ["2310009E13"], "STRING"),
+        ("csv", ["3.9", "3.10"], "STRING"),
+        ("csv", ['"250.00"', '"250.0"'], "STRING"),
+        ("csv", ["3.25", "3.10", "4"], "F64"),
+        ("csv", ["3.0", "3.125"], "F64"),
+        ("csv", ["-99092263603006.13"], "STRING"),
+        *(
+            ("csv", [f"2024-01-31 {slot}"], "STRING")
+            for slot in ("09:00-12:00", "09:00:00-11:00:00", "13:00:00-17:00")
+        ),
+        ("csv", ["2024-01-31T09:00:00-05:00", "2024-01-31 09:00+01:00"], "DATETIME"),
+        ("jsonl", ["1", "NaN", "-Infinity"], "F64"),
         ("csv", ["1e300", "12E+3", "1.0E10"], "F64"),
         ("csv", ["2024-01-31", "9999-12-31"], "STRING"),
         ("jsonl", ['"12"'], "STRING"),
@@ -190,7 +201,7 @@ def test_draft_of_parquet(tmp_path: Path, int96: bool) -> None:
 @pytest.mark.parametrize(
     ("index", "columns"),
     [
-        (pd.RangeIndex(7, 11, 2, name="id"), {"id": [7, 9]}),
+        (pd.Index([7, 7], name="id"), {"id": [7, 7]}),
         (pd.Index(["x", "y"]), {"__index_level_0__": ["x", "y"]}),
         (pd.Index([5, 5]), {}),
         (pd.RangeIndex(2), {}),
@@ -278,10 +289,9 @@ def test_real_csv_files_agree_with_duckdb(tmp_path: Path, path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["cars", "barley", "burtin", "ohlc", "wheat"])
-def test_real_json_files_agree_with_the_json_module(tmp_path: Path, name: str) -> None:
-    rows = json.loads(package_files("vega_datasets", f"{name}.json")[0].read_bytes())
-    path = tmp_path / "rows.jsonl"
-    path.write_text("\n".join(map(json.dumps, rows)))
+def test_real_json_files_agree_with_the_json_module(name: str) -> None:
+    path = package_files("vega_datasets", f"{name}.json")[0]
+    rows = json.loads(path.read_bytes())
     for row, actual in zip(rows, read(path), strict=True):
         for key, value in row.items():
             is_date = re.fullmatch(r"\d{4}-\d\d-\d\d", str(value))

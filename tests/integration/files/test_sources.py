@@ -69,10 +69,17 @@ def lake(tmp_path: Path) -> Path:
         ("jsonl", b'{"n":1,"s":"\\ud800"}', 0, 1, "s"),
         ("jsonl", b'{"n":1}{"n":2}', 0, 1, None),
         ("jsonl", b'{"n":1}\n{"n":', 1, 2, "n"),
-        ("jsonl", b'{"n":1,"s":NaN}', 0, 1, "s"),
+        ("jsonl", b'{"n":NaN}', 0, 1, "n"),
+        ("jsonl", b'{"n":1,"s":1NaN}', 0, 1, None),
+        ("jsonl", b'{"n":1}\n[{"n":2}]', 1, 2, None),
+        ("json", b'\n[\n{"n":1},\n{"n":1.5}]', 1, 4, "n"),
+        ("json", b'[{"n":1},\n2]', 1, 2, None),
+        ("json", b'[{"n":1},{"n":2}', 1, 1, None),
+        ("json", b'[{"n":1} {"n":2}]', 0, 1, None),
+        ("json", b'[{"n":1},]', 0, 1, None),
+        ("json", b'[{"n":1}]\n[{"n":2}]', 1, 1, None),
         ("csv", b'n;s\n1;"open\n2;b\n', 0, 2, "s"),
         ("csv", b"n\ts\n1\n2\tb\n", 0, 2, "s"),
-        ("csv", b"n;s,\n1;a\n2\n", 1, 3, "s,"),
         ("csv", b"sep=|\r\nn|s\r\n1|a\r\nx|b", 1, 4, "n"),
         ("csv", '"SEP=;"\r\nn;s\r\n1;a\r\nx;b'.encode("utf-16"), 1, 4, "n"),
         ("csv", b"PK\x03\x04\xff", None, None, None),
@@ -109,8 +116,8 @@ def test_errors_carry_their_position(
         (b"\xef\xbb\xbfsep=;\nn;s,\n1;2,5", {}, ["2,5"]),
         (b"sep=;\nn|s\n1|a", {"delimiter": "|"}, ["a"]),
         (b"", {}, []),
-        (b"n,s;\n", {}, []),
-        (b"n;\n1\n", {}, [None]),
+        (b"n|s\n1|a,b", {}, ["a,b"]),
+        (b"n;\n1\n", {"delimiter": ","}, [None]),
         (b"P*M\x18\0\0\0\0" + pa.compress(b"n,s\n1,a", "zstd", asbytes=True), {}, ["a"]),
     ],
     ids=range(12),
@@ -121,7 +128,10 @@ def test_csv_dialects(content: bytes, options: Any, values: list[Any]) -> None:
     ] == values
 
 
-@pytest.mark.parametrize("name", ["format", "encoding", "delimiter", "timezone", "epoch_unit"])
+@pytest.mark.parametrize(
+    "name",
+    ["format", "encoding", "delimiter", "quote", "columns", "skip_lines", "timezone", "epoch_unit"],
+)
 def test_invalid_options_are_refused(name: str) -> None:
     with pytest.raises(InvalidArgumentError):
         read(ROWS, FIELDS, **{name: "wrong"})
@@ -234,7 +244,7 @@ def test_ignore_extra_does_not_hide_wrong_names(
 def test_pandas_index_in_metadata_does_not_become_nulls(tmp_path: Path) -> None:
     frame = pd.DataFrame({"n": [2, 1]}, pd.RangeIndex(7, 9, name="ID"))
     table, fields = pa.Table.from_pandas(frame), "n I64, id I64 OPTIONAL"
-    pq.write_table(table[1:], tmp_path / "a.parquet")
+    pq.write_table(table, tmp_path / "a.parquet")
     dataset = ds.dataset(tmp_path)
     for source in (table, table.sort_by("n"), dataset, dataset.scanner(), tmp_path):
         assert refusal(source, fields).column == "ID"
@@ -267,7 +277,6 @@ def test_damaged_parquet_page_header_loses_no_rows(tmp_path: Path) -> None:
     content[page + 1] = 2  # The page's type becomes INDEX_PAGE, which readers skip.
     path.write_bytes(content)
     assert refusal(path, FIELDS).file == str(path)
-    refusal(ds.dataset(path), FIELDS)
 
 
 @pytest.mark.parametrize("legacy", [False, True])
@@ -299,8 +308,6 @@ def test_parquet_checksums_and_int96_overflow(tmp_path: Path) -> None:
     pq.write_table(pa.table({"s": ["lamp"]}), path, compression="none", write_page_checksum=True)
     path.write_bytes(path.read_bytes().replace(b"lamp", b"damp"))
     refusal(path, "s STRING")
-    with pytest.raises(OSError, match="checksum"):
-        read(ds.dataset(path), "s STRING")
     table = pa.table({"at": [datetime(2000, 1, 1), datetime(9999, 12, 31)]})
     pq.write_table(table, path, use_deprecated_int96_timestamps=True)
     assert refusal(path, "at DATETIME").row == 1

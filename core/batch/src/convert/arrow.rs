@@ -1,31 +1,25 @@
 //! Arrow data of any library, to a batch or to text.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use arrow_array::cast::AsArray;
-use arrow_array::types::{
-    ArrowPrimitiveType, Float16Type, Int16Type, Int32Type, Int64Type, RunEndIndexType,
-};
-use arrow_array::{make_array, Array, ArrayRef, OffsetSizeTrait};
-use arrow_buffer::{i256, ArrowNativeType, IntervalMonthDayNano, ScalarBuffer};
+use arrow_data::transform::MutableArrayData;
 use arrow_data::ArrayData;
-use arrow_schema::{DataType, Field, Fields, IntervalUnit, TimeUnit};
-use arrow_select::concat::concat;
+use arrow_schema::{DataType, Field, Fields, TimeUnit};
 use nervix_wire::types::{RowField, RowSchema};
 
+use super::budget::Budget;
 use super::column::ColumnBuilder;
+use super::foreign::{self, copy_size, unit_ns, MALFORMED};
 use super::names::Matcher;
-use super::number::insert_decimal_point;
 use super::options::Format;
-use super::time::{DAY_NS, SECOND_NS};
-use super::value::{Value, UNSUPPORTED};
+use super::value::Value;
 use super::{DataError, Options};
 use crate::batch::same_type;
 use crate::fields::{data_type, type_name, REDACTED};
 use crate::Batch;
 
 const UTC_NAMES: [&str; 4] = ["+00:00", "UTC", "Etc/UTC", "Z"];
-const MALFORMED: &str = "the Arrow array is malformed or contains invalid UTF-8";
 
 /// Converts struct arrays of one Arrow schema to a batch.
 #[derive(Debug)]
@@ -53,7 +47,7 @@ impl<'a> Conversion<'a> {
             .iter()
             .map(|field| field.name().as_str())
             .collect();
-        let positions = matcher.columns(&names)?;
+        let positions = matcher.columns(&names, "check the names")?;
         for (field, position) in schema.fields.iter().zip(&positions) {
             let Some(column) = position.and_then(|position| source_fields.get(position)) else {
                 continue;
@@ -99,7 +93,7 @@ impl<'a> Conversion<'a> {
         match field.and_then(|index| self.positions.get(index).zip(self.defaults.get(index))) {
             Some((None, Value::Null)) => {
                 let reason = "this pandas index is stored only as metadata; pass the DataFrame \
-                              or its original file, or convert it with preserve_index=True";
+                              or convert it with preserve_index=True";
                 Err(DataError::in_column(&name, reason))
             }
             _ => Ok(()),
@@ -122,17 +116,20 @@ impl<'a> Conversion<'a> {
             rows += chunk.len();
         }
         // If copying whole columns fails, going value by value finds the row.
-        self.build(chunks, rows, true)
-            .or_else(|_| self.build(chunks, rows, false))
+        match self.build(chunks, rows, true) {
+            Err(error) if !error.too_large => self.build(chunks, rows, false),
+            result => result,
+        }
     }
 
     fn build(&self, chunks: &[ArrayData], rows: usize, copy: bool) -> Result<Batch, DataError> {
+        let budget = Budget::new(self.options);
         let mut columns = Vec::with_capacity(self.positions.len());
         let sources = self.positions.iter().zip(&self.defaults);
         for (field, (position, default)) in self.schema.fields.iter().zip(sources) {
             let copied = position
                 .filter(|_| copy)
-                .and_then(|position| whole_column(field, chunks, position, self.options));
+                .and_then(|position| whole_column(field, chunks, position, self.options, &budget));
             if let Some(column) = copied {
                 columns.push(column);
                 continue;
@@ -141,25 +138,18 @@ impl<'a> Conversion<'a> {
             let spell_uuids = column.and_then(|column| column.extension_type_name())
                 == Some("arrow.uuid")
                 && data_type(&field.field_type)? == DataType::Utf8;
-            let mut builder = ColumnBuilder::new(field, self.options);
+            let mut builder = ColumnBuilder::new(field, self.options, &budget);
             for chunk in chunks {
-                let first = builder.len();
-                let array = position.map(|position| {
-                    validated(chunk, position, &field.name).map_err(|error| DataError {
-                        row: invalid_utf8_row(chunk, position).map(|row| first + row),
-                        ..error
-                    })
-                });
-                let array = array.transpose()?;
-                let read = match &array {
-                    Some(array) if spell_uuids => uuid_strings(array),
-                    Some(array) => reader(array),
-                    None => Box::new(|_| default.clone()),
-                };
-                for row in 0..chunk.len() {
-                    builder
-                        .push(&read(row))
-                        .map_err(|error| error.at_row(first + row))?;
+                let array = position.and_then(|position| chunk.child_data().get(position));
+                for index in child_rows(chunk) {
+                    let value = match array {
+                        Some(array) if spell_uuids => spell_uuid(foreign::value(array, index)),
+                        Some(array) => foreign::value(array, index),
+                        None if position.is_some() => Value::Invalid(MALFORMED),
+                        None => default.clone(),
+                    };
+                    let row = builder.len();
+                    builder.push(&value).map_err(|error| error.at_row(row))?;
                 }
             }
             columns.push(builder.finish()?);
@@ -191,41 +181,9 @@ fn refusal(column: &Field) -> Option<&'static str> {
     }
 }
 
-fn child(chunk: &ArrayData, position: usize) -> Option<&ArrayData> {
-    let end = chunk.offset().checked_add(chunk.len())?;
-    chunk
-        .child_data()
-        .get(position)
-        .filter(|child| end <= child.len())
-}
-
-/// Arrow's accessors trust their buffers, so foreign arrays are validated first.
-fn validated(chunk: &ArrayData, position: usize, name: &str) -> Result<ArrayRef, DataError> {
-    let child = child(chunk, position).filter(|child| child.validate_full().is_ok());
-    let child = child.ok_or_else(|| DataError::in_column(name, MALFORMED))?;
-    Ok(make_array(child.clone()).slice(chunk.offset(), chunk.len()))
-}
-
-/// The first row of a string column that is not UTF-8, if the column is otherwise well-formed.
-fn invalid_utf8_row(chunk: &ArrayData, position: usize) -> Option<usize> {
-    let strings = child(chunk, position)?;
-    let binary = match strings.data_type() {
-        DataType::Utf8 => DataType::Binary,
-        DataType::LargeUtf8 => DataType::LargeBinary,
-        DataType::Utf8View => DataType::BinaryView,
-        _ => return None,
-    };
-    let bytes = strings
-        .clone()
-        .into_builder()
-        .data_type(binary)
-        .build()
-        .ok()?;
-    let bytes = make_array(bytes).slice(chunk.offset(), chunk.len());
-    let read = reader(&bytes);
-    (0..chunk.len()).find(
-        |row| matches!(&read(*row), Value::Bytes(value) if std::str::from_utf8(value).is_err()),
-    )
+/// The rows of a struct array, as indexes into its children.
+fn child_rows(chunk: &ArrayData) -> Range<usize> {
+    chunk.offset()..chunk.offset().saturating_add(chunk.len())
 }
 
 /// A column that needs no work per value beyond scaling. [`Batch::copy_from`] validates it.
@@ -234,9 +192,12 @@ fn whole_column(
     chunks: &[ArrayData],
     position: usize,
     options: &Options,
+    budget: &Budget,
 ) -> Option<ArrayData> {
     let expected = data_type(&field.field_type).ok()?;
-    let first = child(chunks.first()?, position)?;
+    let arrays = chunks.iter().map(|chunk| chunk.child_data().get(position));
+    let arrays: Vec<&ArrayData> = arrays.collect::<Option<_>>()?;
+    let first = arrays.first()?;
     let scale = match (first.data_type(), &expected) {
         (actual, _) if same_type(actual, &expected) => None,
         (DataType::Timestamp(unit, zone), DataType::Timestamp(..))
@@ -246,16 +207,22 @@ fn whole_column(
         }
         _ => return None,
     };
+    let mut size = 0_usize;
+    for (array, chunk) in arrays.iter().zip(chunks) {
+        size = size.saturating_add(copy_size(array, child_rows(chunk))?);
+    }
+    budget.spend(size).ok()?;
     let column = if let [chunk] = chunks {
         first.slice(chunk.offset(), chunk.len())
     } else {
-        let arrays = chunks
-            .iter()
-            .map(|chunk| validated(chunk, position, &field.name).ok());
-        let arrays: Vec<ArrayRef> = arrays.collect::<Option<_>>()?;
-        concat(&arrays.iter().map(AsRef::as_ref).collect::<Vec<_>>())
-            .ok()?
-            .into_data()
+        let count = chunks.iter().map(ArrayData::len).sum();
+        let mut joined = MutableArrayData::try_new(arrays, false, count).ok()?;
+        for (index, rows) in chunks.iter().map(child_rows).enumerate() {
+            if !rows.is_empty() {
+                joined.try_extend(index, rows.start, rows.end).ok()?;
+            }
+        }
+        joined.into_builder().build().ok()?
     };
     let Some(scale) = scale else {
         return Some(column);
@@ -304,27 +271,20 @@ pub fn write_text(
     options: &Options,
     out: &mut String,
 ) -> Result<(), DataError> {
-    let mut arrays = Vec::new();
-    for (position, field) in fields.iter().enumerate() {
-        if !field.metadata().contains_key(REDACTED) {
-            arrays.push((field.name(), validated(chunk, position, field.name())?));
-        }
-    }
-    let columns: Vec<_> = arrays
-        .iter()
-        .map(|(name, array)| (name.as_str(), reader(array)))
+    let columns: Vec<_> = (fields.iter().zip(chunk.child_data()))
+        .filter(|(field, _)| !field.metadata().contains_key(REDACTED))
         .collect();
     let delimiter = options.delimiter.unwrap_or(b',');
-    for row in 0..chunk.len() {
+    for (row, index) in child_rows(chunk).enumerate() {
+        let cells = columns
+            .iter()
+            .map(|(field, array)| (field.name().into(), foreign::value(array, index)));
         let written = match options.format {
-            Format::Csv => columns
-                .iter()
-                .enumerate()
-                .try_for_each(|(index, (_, read))| {
-                    out.extend((index > 0).then_some(char::from(delimiter)));
-                    read(row).write_csv(delimiter, out)
-                }),
-            _ => object(&columns, row).write_text(out),
+            Format::Csv => cells.enumerate().try_for_each(|(column, (_, value))| {
+                out.extend((column > 0).then_some(char::from(delimiter)));
+                value.write_csv(delimiter, out)
+            }),
+            _ => Value::Object(cells.collect()).write_text(out, usize::MAX),
         };
         written.map_err(|reason| DataError::new(reason).at_row(row))?;
         out.push('\n');
@@ -332,209 +292,16 @@ pub fn write_text(
     Ok(())
 }
 
-/// Returns the value at an index of a validated array.
-type Reader<'a> = Box<dyn Fn(usize) -> Value<'a> + 'a>;
-
-fn object<'a>(columns: &[(&'a str, Reader<'a>)], row: usize) -> Value<'a> {
-    Value::Object(
-        columns
-            .iter()
-            .map(|(name, read)| ((*name).into(), read(row)))
-            .collect(),
-    )
-}
-
-fn reader(array: &dyn Array) -> Reader<'_> {
-    let read = non_null_reader(array);
-    match array.nulls() {
-        Some(nulls) => Box::new(move |row| {
-            if nulls.is_null(row) {
-                Value::Null
-            } else {
-                read(row)
-            }
-        }),
-        None => read,
+fn spell_uuid(value: Value<'_>) -> Value<'_> {
+    let Value::Bytes(bytes) = value else {
+        return value;
+    };
+    let Ok(bytes) = <[u8; 16]>::try_from(&*bytes) else {
+        return Value::Invalid(MALFORMED);
+    };
+    let mut text = format!("{:032x}", u128::from_be_bytes(bytes));
+    for position in [8, 13, 18, 23] {
+        text.insert(position, '-');
     }
-}
-
-fn non_null_reader(array: &dyn Array) -> Reader<'_> {
-    use DataType as T;
-    macro_rules! borrowed {
-        ($variant:ident, $array:expr) => {{
-            let array = $array;
-            Box::new(move |row| Value::$variant(array.value(row).into()))
-        }};
-    }
-    match array.data_type() {
-        T::Null => Box::new(|_| Value::Null),
-        T::Boolean => {
-            let array = array.as_boolean();
-            Box::new(|row| Value::Bool(array.value(row)))
-        }
-        T::Int8 => integers::<i8>(array),
-        T::Int16 => integers::<i16>(array),
-        T::Int32 => integers::<i32>(array),
-        T::Int64 => integers::<i64>(array),
-        T::UInt8 => integers::<u8>(array),
-        T::UInt16 => integers::<u16>(array),
-        T::UInt32 => integers::<u32>(array),
-        T::UInt64 => integers::<u64>(array),
-        T::Float16 => primitives(
-            array,
-            |half: <Float16Type as ArrowPrimitiveType>::Native| Value::F32(half.to_f32()),
-        ),
-        T::Float32 => primitives(array, Value::F32),
-        T::Float64 => primitives(array, Value::F64),
-        T::Decimal32(_, scale) => decimals::<i32>(array, *scale),
-        T::Decimal64(_, scale) => decimals::<i64>(array, *scale),
-        T::Decimal128(_, scale) => decimals::<i128>(array, *scale),
-        T::Decimal256(_, scale) => decimals::<i256>(array, *scale),
-        T::Timestamp(unit, Some(_)) => times::<i64>(array, unit_ns(unit), Value::Timestamp),
-        T::Timestamp(unit, None) => times::<i64>(array, unit_ns(unit), Value::LocalTimestamp),
-        T::Date32 => times::<i32>(array, DAY_NS, Value::Date),
-        T::Date64 => times::<i64>(array, 1_000_000, |ns| match ns % DAY_NS {
-            0 => Value::Date(ns),
-            _ => Value::LocalTimestamp(ns),
-        }),
-        T::Time32(unit) => times::<i32>(array, unit_ns(unit), Value::Time),
-        T::Time64(unit) => times::<i64>(array, unit_ns(unit), Value::Time),
-        T::Duration(unit) => times::<i64>(array, unit_ns(unit), Value::Duration),
-        T::Interval(IntervalUnit::MonthDayNano) => {
-            primitives(array, |span: IntervalMonthDayNano| match span.months {
-                0 => Value::Duration(i128::from(span.days) * DAY_NS + i128::from(span.nanoseconds)),
-                _ => Value::Invalid("an interval of months has no fixed length"),
-            })
-        }
-        T::Utf8 => borrowed!(String, array.as_string::<i32>()),
-        T::LargeUtf8 => borrowed!(String, array.as_string::<i64>()),
-        T::Utf8View => borrowed!(String, array.as_string_view()),
-        T::Binary => borrowed!(Bytes, array.as_binary::<i32>()),
-        T::LargeBinary => borrowed!(Bytes, array.as_binary::<i64>()),
-        T::BinaryView => borrowed!(Bytes, array.as_binary_view()),
-        T::FixedSizeBinary(_) => borrowed!(Bytes, array.as_fixed_size_binary()),
-        T::List(_) => lists(
-            array.as_list::<i32>().values(),
-            array.as_list::<i32>().offsets(),
-        ),
-        T::LargeList(_) => lists(
-            array.as_list::<i64>().values(),
-            array.as_list::<i64>().offsets(),
-        ),
-        T::Map(..) => lists(array.as_map().entries(), array.as_map().offsets()),
-        T::ListView(_) => list_views::<i32>(array),
-        T::LargeListView(_) => list_views::<i64>(array),
-        T::FixedSizeList(_, size) => {
-            let (read, size) = (reader(array.as_fixed_size_list().values()), size.as_usize());
-            Box::new(move |row| list(&read, row * size, size))
-        }
-        T::Struct(fields) => {
-            let columns = fields.iter().zip(array.as_struct().columns());
-            let columns: Vec<_> = columns
-                .map(|(field, array)| (field.name().as_str(), reader(array)))
-                .collect();
-            Box::new(move |row| object(&columns, row))
-        }
-        T::Dictionary(..) => {
-            let array = array.as_any_dictionary();
-            let (keys, values) = (non_null_reader(array.keys()), reader(array.values()));
-            Box::new(move |row| match keys(row) {
-                Value::Int(key) => values(key as usize),
-                _ => Value::Invalid(MALFORMED),
-            })
-        }
-        T::RunEndEncoded(ends, _) => match ends.data_type() {
-            T::Int16 => runs::<Int16Type>(array),
-            T::Int32 => runs::<Int32Type>(array),
-            _ => runs::<Int64Type>(array),
-        },
-        T::Interval(_) | T::Union(..) => Box::new(|_| Value::Invalid(UNSUPPORTED)),
-    }
-}
-
-fn uuid_strings(array: &dyn Array) -> Reader<'_> {
-    let read = reader(array);
-    Box::new(move |row| match read(row) {
-        Value::Bytes(bytes) => {
-            let Ok(bytes) = <[u8; 16]>::try_from(&*bytes) else {
-                return Value::Invalid(MALFORMED);
-            };
-            let mut text = format!("{:032x}", u128::from_be_bytes(bytes));
-            for position in [8, 13, 18, 23] {
-                text.insert(position, '-');
-            }
-            Value::String(text.into())
-        }
-        other => other,
-    })
-}
-
-fn unit_ns(unit: &TimeUnit) -> i128 {
-    match unit {
-        TimeUnit::Second => SECOND_NS,
-        TimeUnit::Millisecond => 1_000_000,
-        TimeUnit::Microsecond => 1000,
-        TimeUnit::Nanosecond => 1,
-    }
-}
-
-fn primitives<'a, N: ArrowNativeType>(
-    array: &dyn Array,
-    wrap: impl Fn(N) -> Value<'a> + 'a,
-) -> Reader<'a> {
-    let data = array.to_data();
-    let buffer = data.buffers().first().cloned().unwrap_or_default();
-    let values = ScalarBuffer::<N>::new(buffer, data.offset(), data.len());
-    Box::new(move |row| match values.get(row) {
-        Some(value) => wrap(*value),
-        None => Value::Invalid(MALFORMED),
-    })
-}
-
-fn integers<N: ArrowNativeType + Into<i128>>(array: &dyn Array) -> Reader<'_> {
-    primitives(array, |value: N| Value::Int(value.into()))
-}
-
-fn decimals<N: ArrowNativeType + ToString>(array: &dyn Array, scale: i8) -> Reader<'_> {
-    primitives(array, move |value: N| {
-        Value::Decimal(insert_decimal_point(&value.to_string(), scale).into())
-    })
-}
-
-fn times<'a, N: ArrowNativeType + Into<i128>>(
-    array: &dyn Array,
-    unit_ns: i128,
-    wrap: fn(i128) -> Value<'a>,
-) -> Reader<'a> {
-    primitives(array, move |count: N| wrap(count.into() * unit_ns))
-}
-
-fn list<'a>(read: &Reader<'a>, start: usize, length: usize) -> Value<'a> {
-    Value::List((start..start + length).map(read).collect())
-}
-
-fn lists<'a, O: OffsetSizeTrait>(values: &'a dyn Array, offsets: &'a [O]) -> Reader<'a> {
-    let read = reader(values);
-    Box::new(move |row| match offsets.get(row..) {
-        Some([start, end, ..]) => list(&read, start.as_usize(), (*end - *start).as_usize()),
-        _ => Value::Invalid(MALFORMED),
-    })
-}
-
-fn list_views<O: OffsetSizeTrait>(array: &dyn Array) -> Reader<'_> {
-    let array = array.as_list_view::<O>();
-    let read = reader(array.values());
-    Box::new(move |row| {
-        list(
-            &read,
-            array.value_offset(row).as_usize(),
-            array.value_size(row).as_usize(),
-        )
-    })
-}
-
-fn runs<R: RunEndIndexType>(array: &dyn Array) -> Reader<'_> {
-    let array = array.as_run::<R>();
-    let read = reader(array.values());
-    Box::new(move |row| read(array.get_physical_index(row)))
+    Value::String(text.into())
 }

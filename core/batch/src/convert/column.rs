@@ -4,15 +4,11 @@ use arrow_buffer::{ArrowNativeType, Buffer, MutableBuffer, NullBufferBuilder};
 use arrow_data::ArrayData;
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 
-use super::number::{self, Float, ROUNDED};
+use super::budget::{Budget, TOO_LARGE};
+use super::number::{self, Float, NOT_A_NUMBER, ROUNDED};
 use super::value::{decode_hex, parse_bool, Value};
-use super::{json, time, Converted, DataError, Options, OUT_OF_RANGE};
+use super::{time, Converted, DataError, Options, OUT_OF_RANGE};
 use crate::fields::{data_type, element, type_name, width};
-
-const TOO_LONG: &str = "the column is too large for one batch; submit it in parts";
-
-/// Bounds the padding under null fixed-size lists, which no input size limits.
-const MAX_PADDING_CELLS: usize = 1 << 27;
 
 /// Collects the values of one field. After an error it must be discarded.
 pub(super) struct ColumnBuilder<'a> {
@@ -23,12 +19,12 @@ pub(super) struct ColumnBuilder<'a> {
 }
 
 impl<'a> ColumnBuilder<'a> {
-    pub(super) fn new(field: &'a RowField, options: &'a Options) -> Self {
+    pub(super) fn new(field: &'a RowField, options: &'a Options, budget: &'a Budget) -> Self {
         Self {
             field,
             options,
             nulls: NullBufferBuilder::new(0),
-            level: Level::new(&field.field_type),
+            level: Level::new(&field.field_type, budget),
         }
     }
 
@@ -38,14 +34,18 @@ impl<'a> ColumnBuilder<'a> {
 
     #[inline]
     pub(super) fn push(&mut self, value: &Value<'_>) -> Result<(), DataError> {
-        let pushed = if matches!(value, Value::Null) && self.field.nullable {
+        self.append(value).map_err(|reason| self.error(reason))
+    }
+
+    #[inline]
+    fn append(&mut self, value: &Value<'_>) -> Converted {
+        if matches!(value, Value::Null) && self.field.nullable {
             self.nulls.append_null();
             self.level.pad(1)
         } else {
             self.nulls.append_non_null();
             self.level.push(value, self.options)
-        };
-        pushed.map_err(|reason| self.error(reason))
+        }
     }
 
     /// Appends a CSV cell. Quotes tell a string from a null; for other types they do not matter.
@@ -58,10 +58,15 @@ impl<'a> ColumnBuilder<'a> {
             }
             _ => is_null_marker || text.is_empty(),
         };
-        self.push(&if null {
-            Value::Null
-        } else {
-            Value::Text(text.into())
+        let value = match null {
+            true => Value::Null,
+            false => Value::Text(text.into()),
+        };
+        self.append(&value).map_err(|reason| match reason {
+            NOT_A_NUMBER if self.field.nullable && self.level.scalar.is_some() => self.error(
+                &format!("{reason}; if it marks a null, set the null values"),
+            ),
+            _ => self.error(reason),
         })
     }
 
@@ -76,6 +81,9 @@ impl<'a> ColumnBuilder<'a> {
 
     #[cold]
     fn error(&self, reason: &str) -> DataError {
+        if reason == TOO_LARGE {
+            return DataError::too_large(&self.field.name);
+        }
         let expected = type_name(&self.field.field_type);
         DataError::in_column(&self.field.name, format!("expected {expected}: {reason}"))
     }
@@ -84,7 +92,7 @@ impl<'a> ColumnBuilder<'a> {
         let name = &self.field.name;
         self.level
             .finish(self.nulls)
-            .ok_or_else(|| DataError::in_column(name, TOO_LONG))
+            .ok_or_else(|| DataError::too_large(name))
     }
 }
 
@@ -94,13 +102,16 @@ struct Level<'a> {
     scalar: Option<ScalarType>,
     fixed_length: Option<usize>,
     elements: Option<Box<Level<'a>>>,
+    budget: &'a Budget,
+    /// What each cell takes from the budget, apart from its text or elements.
+    cell_bytes: usize,
     len: usize,
     values: MutableBuffer,
     offsets: Vec<i32>,
 }
 
 impl<'a> Level<'a> {
-    fn new(field_type: &'a FieldType) -> Self {
+    fn new(field_type: &'a FieldType, budget: &'a Budget) -> Self {
         let (scalar, fixed_length) = match &field_type.shape {
             FieldTypeShape::ScalarFieldType(scalar) => (Some(scalar.scalar), None),
             FieldTypeShape::FixedListFieldType(list) => (None, Some(list.length as usize)),
@@ -110,7 +121,12 @@ impl<'a> Level<'a> {
             field_type,
             scalar,
             fixed_length,
-            elements: element(field_type).map(|inner| Box::new(Self::new(inner))),
+            elements: element(field_type).map(|inner| Box::new(Self::new(inner, budget))),
+            budget,
+            cell_bytes: match fixed_length {
+                Some(length) => usize::from(length == 0),
+                None => scalar.and_then(width).unwrap_or(size_of::<i32>()),
+            },
             len: 0,
             values: MutableBuffer::new(0),
             offsets: vec![0],
@@ -119,6 +135,12 @@ impl<'a> Level<'a> {
 
     fn push(&mut self, value: &Value<'_>, options: &Options) -> Converted {
         self.len += 1;
+        // Text that is parsed counts too, because a dictionary can repeat it in every row.
+        let parsed_bytes = match value {
+            Value::String(text) if self.scalar != Some(ScalarType::String) => text.len(),
+            _ => 0,
+        };
+        self.budget.spend(self.cell_bytes + parsed_bytes)?;
         let Some(scalar) = self.scalar else {
             return self.push_list(value, options);
         };
@@ -141,6 +163,10 @@ impl<'a> Level<'a> {
             (ScalarType::Duration, _) => self.push_integer::<i64>(to_duration(value, options)?)?,
             (ScalarType::Bytes, Value::Bytes(bytes)) => self.push_bytes(bytes)?,
             (ScalarType::Bytes, Value::Text(text)) => self.push_bytes(&decode_hex(text)?)?,
+            (ScalarType::String, Value::Bytes(bytes)) if options.bytes_are_text => {
+                std::str::from_utf8(bytes).map_err(|_| "the bytes are not UTF-8")?;
+                self.push_bytes(bytes)?
+            }
             // Between strings and bytes, either UTF-8 or hexadecimal could be meant.
             (ScalarType::Bytes, _) | (ScalarType::String, Value::Null | Value::Bytes(_)) => {
                 return Err(value.mismatch())
@@ -150,7 +176,7 @@ impl<'a> Level<'a> {
             }
             (ScalarType::String, _) => {
                 let mut text = String::new();
-                value.write_text(&mut text)?;
+                value.write_text(&mut text, self.budget.remaining())?;
                 self.push_bytes(text.as_bytes())?;
             }
         }
@@ -166,43 +192,34 @@ impl<'a> Level<'a> {
 
     #[inline]
     fn push_bytes(&mut self, bytes: &[u8]) -> Converted {
-        let end = i32::try_from(self.values.len() + bytes.len()).map_err(|_| TOO_LONG)?;
+        self.budget.spend(bytes.len())?;
+        let end = i32::try_from(self.values.len() + bytes.len()).map_err(|_| TOO_LARGE)?;
         self.offsets.push(end);
         self.values.extend_from_slice(bytes);
         Ok(())
     }
 
     fn push_list(&mut self, value: &Value<'_>, options: &Options) -> Converted {
-        let items = match value {
-            Value::List(items) => items,
-            Value::Json(text) => &json::parse_list(text)?,
-            Value::String(text) | Value::Text(text) => &json::parse_list(text)?,
-            _ => return Err(value.mismatch()),
-        };
-        if self
-            .fixed_length
-            .is_some_and(|length| length != items.len())
-        {
-            return Err("the list has the wrong length");
-        }
         let elements = self.elements.as_mut().ok_or(value.mismatch())?;
-        for item in items {
-            if matches!(item, Value::Null) {
-                return Err("list elements cannot be null");
-            }
-            elements.push(item, options)?;
+        let start = elements.len;
+        value.for_each_element(&mut |item| match item {
+            Value::Null => Err("list elements cannot be null"),
+            _ => elements.push(item, options),
+        })?;
+        match self.fixed_length {
+            Some(length) if elements.len - start == length => {}
+            Some(_) => return Err("the list has the wrong length"),
+            None => self
+                .offsets
+                .push(i32::try_from(elements.len).map_err(|_| TOO_LARGE)?),
         }
-        self.offsets
-            .push(i32::try_from(elements.len).map_err(|_| TOO_LONG)?);
         Ok(())
     }
 
     /// Appends placeholders for null cells.
     fn pad(&mut self, count: usize) -> Converted {
+        self.budget.spend(count.saturating_mul(self.cell_bytes))?;
         self.len = self.len.saturating_add(count);
-        if self.len > MAX_PADDING_CELLS {
-            return Err(TOO_LONG);
-        }
         if let (Some(length), Some(elements)) = (self.fixed_length, &mut self.elements) {
             elements.pad(count.saturating_mul(length))?;
         } else if let Some(width) = self.scalar.and_then(width) {

@@ -6,9 +6,10 @@ use std::borrow::Cow;
 
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 
-use super::Converted;
+use super::{Converted, Options, MAX_CELLS, TOO_MANY_CELLS};
 
-const BAD_QUOTE: &str = "a quote is not closed, or text follows the closing quote";
+const BAD_QUOTE: &str = "a quote is not closed, or text follows the closing quote; \
+                         if quotes are ordinary text, set quote=None (--quote none)";
 
 #[derive(Default)]
 pub(super) struct Cell<'a> {
@@ -18,18 +19,25 @@ pub(super) struct Cell<'a> {
 
 pub(super) struct Splitter<'a> {
     reader: Reader,
+    quote: Option<u8>,
     output: Vec<u8>,
     /// The cells of the last record. After an error, the cells before the malformed one.
     pub(super) cells: Vec<Cell<'a>>,
 }
 
 impl<'a> Splitter<'a> {
-    pub(super) fn new(delimiter: u8) -> Self {
-        let mut reader = ReaderBuilder::new().delimiter(delimiter).build();
+    pub(super) fn new(options: &Options) -> Self {
+        let quote = options.quote.0;
+        let mut reader = ReaderBuilder::new()
+            .delimiter(options.delimiter.unwrap_or(b','))
+            .quoting(quote.is_some())
+            .quote(quote.unwrap_or_default())
+            .build();
         // The first read strips U+FEFF, which in the middle of a file is data.
         reader.read_field(b"\n", &mut [0]);
         Self {
             reader,
+            quote,
             output: vec![0; 1024],
             cells: Vec::new(),
         }
@@ -56,6 +64,9 @@ impl<'a> Splitter<'a> {
                 ReadFieldResult::InputEmpty => {}
                 ReadFieldResult::OutputFull => self.output.resize(self.output.len() * 2, 0),
                 ReadFieldResult::End => return Ok(None),
+                ReadFieldResult::Field { .. } if self.cells.len() == MAX_CELLS => {
+                    return Err(TOO_MANY_CELLS)
+                }
                 ReadFieldResult::Field { record_end: last } => {
                     let raw = text.get(start..position - usize::from(read > 0));
                     self.cells.push(
@@ -75,15 +86,18 @@ impl<'a> Splitter<'a> {
 
     #[inline]
     fn cell(&self, raw: &'a str, written: usize) -> Option<Cell<'a>> {
-        let Some(rest) = raw.strip_prefix('"') else {
+        let Some(quote) = self
+            .quote
+            .filter(|quote| raw.bytes().next() == Some(*quote))
+        else {
             return Some(Cell {
                 text: raw.into(),
                 quoted: false,
             });
         };
-        let inner = rest.strip_suffix('"')?;
+        let inner = raw.get(1..)?.strip_suffix(char::from(quote))?;
         let output = self.output.get(..written)?;
-        let text = match output.iter().filter(|byte| **byte == b'"').count() {
+        let text = match output.iter().filter(|byte| **byte == quote).count() {
             quotes if written + quotes != inner.len() => return None,
             0 => inner.into(),
             _ => String::from_utf8(output.to_vec()).ok()?.into(),

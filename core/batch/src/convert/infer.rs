@@ -7,6 +7,7 @@ use super::column::to_timestamp;
 use super::csv::Cell;
 use super::names::{collision, field_name, occurrences, renamed, unique_name};
 use super::number::{is_digits, parse_float, prints_as, Float};
+use super::options::Format;
 use super::text::RowSink;
 use super::value::Value;
 use super::{json, time, DataError, Options};
@@ -25,13 +26,30 @@ const STRING: Types = 32;
 const ANY: Types = Types::MAX;
 const LIST_SHIFT: usize = 8;
 
+/// What programs write for a missing value. Being constants, these may appear in messages.
+const NULL_MARKERS: [&str; 12] = [
+    "NA", "N/A", "n/a", "na", "#N/A", "NULL", "null", "None", "\\N", "?", "-", ".",
+];
+
 /// A column of the source, and the fields that could hold it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct InferredColumn {
     pub name: String,
     pub field_name: String,
     /// The field name to use if `field_name` collides with that of another column.
     pub unique_name: String,
+    /// CSV cells such as `NA`, which `types` leaves out. Unless they are nulls, only STRING works.
+    pub null_markers: Vec<&'static str>,
+    /// The fewest decimal places of any CSV cell that has some.
+    pub fewest_places: Option<usize>,
+    /// The most decimal places of any CSV cell in which the last of them is a zero.
+    pub padded_places: usize,
+    /// Whether a cell equals the column's header cell.
+    pub repeats_header: bool,
+    /// Whether a quoted cell contains a line break.
+    pub spans_lines: bool,
+    header: String,
+    header_types: Types,
     types: Types,
     last_row: Option<usize>,
 }
@@ -39,14 +57,56 @@ pub struct InferredColumn {
 impl InferredColumn {
     /// The lossless types, best first, or `None` if all values are null. STRING always works.
     pub fn types(&self) -> Option<Vec<String>> {
-        let names = |types: Types| {
-            let bits = TYPE_NAMES.iter().enumerate();
-            bits.filter(move |(bit, _)| (types >> bit) & 1 == 1)
-                .map(|(_, name)| *name)
-        };
-        let lists = names(self.types >> LIST_SHIFT).map(|name| format!("VEC<{name}>"));
-        (self.types != ANY).then(|| names(self.types).map(str::to_owned).chain(lists).collect())
+        type_names(self.types)
     }
+
+    /// The types that the header cell would fit if it were a value, or `None` for a null.
+    pub fn header_types(&self) -> Option<Vec<String>> {
+        type_names(self.header_types)
+    }
+
+    fn add_cell(&mut self, text: &str, quoted: bool, options: &Options) {
+        self.repeats_header |= !text.is_empty() && text == self.header;
+        self.spans_lines |= quoted && text.contains(['\r', '\n']);
+        if self.types == STRING {
+            return;
+        }
+        if text.is_empty() || options.is_null_value(text) {
+            self.types &= if quoted { STRING } else { ANY };
+        } else if let Some(marker) = null_marker(text).filter(|_| !quoted) {
+            if !self.null_markers.contains(&marker) {
+                self.null_markers.push(marker);
+            }
+        } else {
+            self.types &= cell_types(text, options);
+            self.count_places(text);
+        }
+    }
+
+    fn count_places(&mut self, text: &str) {
+        let fraction = text.split_once('.').map(|(_, fraction)| fraction);
+        if let Some(fraction) = fraction.filter(|fraction| is_digits(fraction)) {
+            let places = fraction.len();
+            self.fewest_places = Some(self.fewest_places.map_or(places, |few| few.min(places)));
+            if fraction.ends_with('0') {
+                self.padded_places = self.padded_places.max(places);
+            }
+        }
+    }
+}
+
+fn null_marker(text: &str) -> Option<&'static str> {
+    NULL_MARKERS.into_iter().find(|marker| *marker == text)
+}
+
+fn type_names(types: Types) -> Option<Vec<String>> {
+    let names = |types: Types| {
+        let bits = TYPE_NAMES.iter().enumerate();
+        bits.filter(move |(bit, _)| (types >> bit) & 1 == 1)
+            .map(|(_, name)| *name)
+    };
+    let lists = names(types >> LIST_SHIFT).map(|name| format!("VEC<{name}>"));
+    (types != ANY).then(|| names(types).map(str::to_owned).chain(lists).collect())
 }
 
 pub(super) struct Inference<'a> {
@@ -72,7 +132,8 @@ impl<'a> Inference<'a> {
             field_name: field_name(name),
             unique_name: unique_name(name, occurrence),
             types,
-            last_row: None,
+            header_types: ANY,
+            ..InferredColumn::default()
         });
         index
     }
@@ -81,12 +142,16 @@ impl<'a> Inference<'a> {
         let options = self.options;
         for (name, text, required) in &options.partitions {
             let name = renamed(name, options);
-            if *required && !self.keys.contains_key(name) {
-                self.add(
-                    name,
-                    0,
-                    text.as_ref().map_or(ANY, |text| cell_types(text, options)),
-                );
+            let types = text.as_ref().map_or(ANY, |text| cell_types(text, options));
+            match self
+                .keys
+                .get(name)
+                .and_then(|index| self.columns.get_mut(*index))
+            {
+                // A JSON row that lacks the key gets the partition's value.
+                Some(column) if options.format != Format::Csv => column.types &= types,
+                None if *required => drop(self.add(name, 0, types)),
+                _ => {}
             }
         }
         self.columns
@@ -99,19 +164,18 @@ impl RowSink for Inference<'_> {
         for (name, occurrence) in occurrences(names.iter().map(|name| renamed(name, options))) {
             self.add(name, occurrence, ANY);
         }
+        for (column, text) in self.columns.iter_mut().zip(names) {
+            column.header.clone_from(text);
+            if !(text.is_empty() || options.is_null_value(text) || null_marker(text).is_some()) {
+                column.header_types = cell_types(text, options);
+            }
+        }
         Ok(())
     }
 
     fn record(&mut self, cells: &[Cell<'_>]) -> Result<(), DataError> {
         for (column, Cell { text, quoted }) in self.columns.iter_mut().zip(cells) {
-            let null = text.is_empty() || self.options.is_null_value(text);
-            match (null, quoted) {
-                (true, true) => column.types &= STRING,
-                (false, _) if column.types != STRING => {
-                    column.types &= cell_types(text, self.options)
-                }
-                _ => {}
-            }
+            column.add_cell(text, *quoted, self.options);
         }
         Ok(())
     }
@@ -130,10 +194,14 @@ impl RowSink for Inference<'_> {
             column.types &= match json::file_value(text) {
                 Value::Null => ANY,
                 Value::Invalid(reason) => return Err(DataError::in_column(name, reason)),
-                Value::Json(text) => json::parse_list(text).map_or(0, |items| {
-                    let types = items.iter().map(|item| scalar_types(item, self.options));
-                    types.fold(ANY, |all, one| all & one) << LIST_SHIFT
-                }),
+                value @ Value::Json(_) => {
+                    let mut types = ANY;
+                    let visited = value.for_each_element(&mut |item| {
+                        types &= scalar_types(item, self.options);
+                        Ok(())
+                    });
+                    only_if(visited.is_ok(), types << LIST_SHIFT)
+                }
                 value => scalar_types(&value, self.options),
             };
         }
@@ -144,6 +212,7 @@ impl RowSink for Inference<'_> {
 fn scalar_types(value: &Value<'_>, options: &Options) -> Types {
     match value {
         Value::Bool(_) => BOOL,
+        Value::Number(text) if json::NON_FINITE.contains(text) => F64,
         Value::Number(text) => number_types(text),
         Value::Text(text) => string_types(text, options),
         _ => 0,
@@ -159,13 +228,22 @@ fn cell_types(text: &str, options: &Options) -> Types {
 }
 
 fn string_types(text: &str, options: &Options) -> Types {
-    if matches!(text, "NaN" | "Infinity" | "-Infinity") {
+    if json::NON_FINITE.contains(&text) {
         return F64 | STRING;
     }
     let fits = time::parse_timestamp(text).is_some()
+        && !may_be_time_range(text)
         && to_timestamp(&Value::Text(text.into()), options)
             .is_ok_and(|ns| i64::try_from(ns).is_ok());
     STRING | only_if(fits, DATETIME)
+}
+
+/// Whether a timestamp's offset may be the end of a slot, as in `2024-01-31 09:00-12:00`.
+fn may_be_time_range(timestamp: &str) -> bool {
+    let time = timestamp.get("2024-01-31".len()..).unwrap_or_default();
+    let has_seconds = |clock: &str| clock.matches(':').count() == 2;
+    time.split_once('-')
+        .is_some_and(|(start, end)| !has_seconds(start) || has_seconds(end) || end > "12:00")
 }
 
 fn only_if(condition: bool, types: Types) -> Types {

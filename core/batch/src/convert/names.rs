@@ -2,7 +2,7 @@
 //!
 //! A column's field depends on its own name only, so reordering columns cannot swap their values.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use nervix_wire::types::RowField;
 
@@ -11,11 +11,64 @@ use super::{DataError, Options};
 
 const MAX_NAME_BYTES: usize = 128;
 
+/// ASCII spellings, and the letters that they stand for. Users' schemas depend on this table.
+const ACCENTS: &[(&str, &str)] = &[
+    ("a", "àáâãäåāăąǎǟǡǻȁȃȧạảấầẩẫậắằẳẵặ"),
+    ("ae", "æ"),
+    ("c", "çćĉċč"),
+    ("d", "ďðđ"),
+    ("e", "èéêëēĕėęěȅȇȩẹẻẽếềểễệ"),
+    ("g", "ĝğġģǧǵ"),
+    ("h", "ĥȟħ"),
+    ("i", "ìíîïĩīĭįǐȉȋỉịı"),
+    ("j", "ĵǰ"),
+    ("k", "ķǩ"),
+    ("l", "ĺļľłŀ"),
+    ("n", "ñńņňǹ"),
+    ("o", "òóôõöōŏőơǒǫǭȍȏȫȭȯȱọỏốồổỗộớờởỡợø"),
+    ("oe", "œ"),
+    ("r", "ŕŗřȑȓ"),
+    ("s", "śŝşšș"),
+    ("ss", "ß"),
+    ("t", "ţťțŧ"),
+    ("th", "þ"),
+    ("u", "ùúûüũūŭůűųưǔǖǘǚǜȕȗụủứừửữự"),
+    ("w", "ŵ"),
+    ("y", "ýÿŷȳỳỵỷỹ"),
+    ("z", "źżž"),
+];
+
+/// Lowers the case and removes accents: `Größe` becomes `grosse`.
+fn fold(column: &str) -> String {
+    let mut folded = String::with_capacity(column.len());
+    for letter in column.chars().flat_map(char::to_lowercase) {
+        match letter {
+            '\0'..='\x7f' => folded.push(letter),
+            '\u{300}'..='\u{36f}' => {} // An accent that follows its letter.
+            _ => match ACCENTS.iter().find(|(_, letters)| letters.contains(letter)) {
+                Some((ascii, _)) => folded.push_str(ascii),
+                None => folded.push(letter),
+            },
+        }
+    }
+    folded
+}
+
 /// Makes a valid field name: `Order ID` becomes `order_id`, and `2024` becomes `_2024`.
+///
+/// If letters would be lost, a hash keeps `Цена 2023` apart from `Вес 2023`.
 pub(super) fn field_name(column: &str) -> String {
-    let words = column.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let folded = fold(column);
+    match folded.contains(|letter: char| letter.is_alphanumeric() && !letter.is_ascii()) {
+        true => unique_name(column, 0),
+        false => join_words(&folded),
+    }
+}
+
+fn join_words(folded: &str) -> String {
+    let words = folded.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-    let mut name = words.join("_").to_ascii_lowercase();
+    let mut name = words.join("_");
     if name.is_empty() {
         name.push_str("column");
     } else if name.starts_with(|letter: char| letter.is_ascii_digit()) {
@@ -32,7 +85,7 @@ pub(super) fn unique_name(column: &str, occurrence: u32) -> String {
     let hash = input.fold(0x811c_9dc5, |hash: u32, item| {
         (hash ^ item).wrapping_mul(0x0100_0193)
     });
-    let mut name = field_name(column);
+    let mut name = join_words(&fold(column));
     name.truncate(MAX_NAME_BYTES - 9);
     format!("{name}_{hash:08x}")
 }
@@ -117,10 +170,10 @@ impl<'a> Matcher<'a> {
     pub(super) fn check_missed_rename(
         &self,
         extra: &str,
-        columns: &[&str],
+        columns: &HashSet<&str>,
     ) -> Result<(), DataError> {
         let is_missed = |old: &String| {
-            !columns.contains(&old.as_str())
+            !columns.contains(old.as_str())
                 && (old.eq_ignore_ascii_case(extra.trim()) || *old == field_name(extra))
         };
         if self.options.rename.keys().any(is_missed) {
@@ -131,9 +184,9 @@ impl<'a> Matcher<'a> {
     }
 
     /// The error for a header or row in which no name, starting with `first`, has a field.
-    pub(super) fn no_match(&self, first: &str) -> DataError {
+    pub(super) fn no_match(&self, first: &str, advice: &str) -> DataError {
         let fields = self.field_list();
-        let reason = format!("no column matches a field ({fields}); check the header or keys");
+        let reason = format!("no column matches a field ({fields}); {advice}");
         // If a file has no header, these names are its first row's values.
         match self.fields.iter().any(|field| field.sensitive) {
             true => DataError::new(reason),
@@ -151,7 +204,7 @@ impl<'a> Matcher<'a> {
             return Ok(KeyMatch::Field(index));
         }
         self.check_extra(key)?;
-        Ok(match self.check_missed_rename(key, &[]) {
+        Ok(match self.check_missed_rename(key, &HashSet::new()) {
             Ok(()) => KeyMatch::Ignored,
             Err(_) => KeyMatch::NearRename,
         })
@@ -175,8 +228,12 @@ impl<'a> Matcher<'a> {
         Ok(defaults)
     }
 
-    /// For each field, the position of its column.
-    pub(super) fn columns(&self, columns: &[&str]) -> Result<Vec<Option<usize>>, DataError> {
+    /// For each field, the position of its column. `advice` is given if no column matches.
+    pub(super) fn columns(
+        &self,
+        columns: &[&str],
+        advice: &str,
+    ) -> Result<Vec<Option<usize>>, DataError> {
         let mut positions = vec![None; self.fields.len()];
         let mut extra = Vec::new();
         let names = occurrences(columns.iter().map(|name| renamed(name, self.options)));
@@ -189,10 +246,11 @@ impl<'a> Matcher<'a> {
             }
         }
         if let Some(first) = extra.first().filter(|_| extra.len() == columns.len()) {
-            return Err(self.no_match(first));
+            return Err(self.no_match(first, advice));
         }
+        let all = columns.iter().copied().collect();
         for name in extra {
-            self.check_missed_rename(name, columns)?;
+            self.check_missed_rename(name, &all)?;
             self.check_extra(name)?;
         }
         for ((field, position), default) in self.fields.iter().zip(&positions).zip(self.defaults()?)

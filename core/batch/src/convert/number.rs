@@ -6,7 +6,7 @@ use std::str::FromStr;
 use super::{Converted, OUT_OF_RANGE};
 
 pub(super) const ROUNDED: &str = "the value would be rounded";
-const NOT_A_NUMBER: &str = "the text is not a number; if it marks a null, set the null values";
+pub(super) const NOT_A_NUMBER: &str = "the text is not a number";
 
 /// A decimal number as `digits` times ten to the `exponent`. Equal numbers compare equal.
 #[derive(PartialEq, Default)]
@@ -130,9 +130,21 @@ fn is_exact(value: impl Float, text: &str) -> bool {
     Decimal::parse(&format!("{value:.767e}")) == Decimal::parse(text)
 }
 
-/// Whether printing `value` gives back the number that `text` spells.
+/// Whether printing `value` gives back the number that `text` spells, in any language.
 pub(super) fn prints_as(value: impl Float, text: &str) -> bool {
-    Decimal::parse(&format!("{value:e}")) == Decimal::parse(text)
+    let printed = Decimal::parse(&format!("{value:e}"));
+    printed == Decimal::parse(text) && !printed.is_some_and(|printed| is_tie(value, &printed))
+}
+
+/// Whether `value` is halfway between two shortest spellings, and `printed` is the odd one.
+/// Rust then rounds up, but Python and JavaScript round to even.
+fn is_tie(value: impl Float, printed: &Decimal) -> bool {
+    // A value with more binary places has too many digits to be a tie.
+    const TIE_SCALE: f64 = (1 << 26) as f64;
+    printed.digits.ends_with(['1', '3', '5', '7', '9'])
+        && (value.into() * TIE_SCALE).fract() == 0.0
+        && Decimal::parse(&format!("{value:.40e}"))
+            .is_some_and(|exact| exact.digits.get(printed.digits.len()..) == Some("5"))
 }
 
 /// Converts a value of a decimal type, all of whose digits are significant.

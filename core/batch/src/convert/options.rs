@@ -14,8 +14,20 @@ pub(super) enum Format {
     #[default]
     Csv,
     JsonLines,
+    /// What follows the opening bracket of a JSON array of objects.
+    JsonArray,
     /// JSON Lines with tagged objects for the host's types that JSON lacks.
     Rows,
+}
+
+/// The CSV quote character, or `None` if quotes are ordinary text.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Quote(pub(super) Option<u8>);
+
+impl Default for Quote {
+    fn default() -> Self {
+        Self(Some(b'"'))
+    }
 }
 
 /// How to read and convert data.
@@ -31,8 +43,13 @@ pub struct Options {
     /// Units as powers of ten of a nanosecond.
     pub(super) epoch_unit: Option<u8>,
     pub(super) duration_unit: Option<u8>,
+    /// Bytes load into STRING fields if they are UTF-8.
+    pub(super) bytes_are_text: bool,
+    /// The memory that the converted values may take.
+    pub(super) max_bytes: Option<usize>,
     pub(super) format: Format,
     pub(super) delimiter: Option<u8>,
+    pub(super) quote: Quote,
     pub(super) null_values: Vec<String>,
     pub(super) header: Option<Vec<String>>,
     /// More text follows, so an unterminated last record is left unread.
@@ -62,6 +79,11 @@ impl Options {
                 return Err(Refusal::Argument(format!("invalid option {key:?}")));
             }
         }
+        if options.quote.0 == Some(options.delimiter.unwrap_or(b',')) {
+            return Err(Refusal::Argument(
+                "the quote and the delimiter must differ".to_owned(),
+            ));
+        }
         Ok(options)
     }
 
@@ -78,14 +100,22 @@ impl Options {
                 self.format = match value.as_str()? {
                     "csv" => Format::Csv,
                     "jsonl" => Format::JsonLines,
+                    "json_array" => Format::JsonArray,
                     "rows" => Format::Rows,
                     _ => return None,
                 }
             }
             "delimiter" => match value.as_str()?.as_bytes() {
-                [byte] if !b"\"\r\n".contains(byte) => self.delimiter = Some(*byte),
+                [byte] if !b"\r\n".contains(byte) => self.delimiter = Some(*byte),
                 _ => return None,
             },
+            "quote" => match value.as_str()?.as_bytes() {
+                [] => self.quote = Quote(None),
+                [byte] if !b"\r\n".contains(byte) => self.quote = Quote(Some(*byte)),
+                _ => return None,
+            },
+            "bytes_are_text" => self.bytes_are_text = value.as_bool()?,
+            "max_bytes" => self.max_bytes = Some(value.as_u64()?.try_into().ok()?),
             "null_values" => self.null_values = typed(value)?,
             "header" => self.header = Some(typed(value)?),
             "partial" => self.partial = value.as_bool()?,

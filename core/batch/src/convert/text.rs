@@ -1,4 +1,4 @@
-//! Reading a block of CSV or JSON Lines. The host does the I/O and keeps what is left unread.
+//! Reading a block of CSV or JSON. The host does the I/O and keeps what is left unread.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use arrow_array::make_array;
 use nervix_wire::types::RowSchema;
 
+use super::budget::Budget;
 use super::column::ColumnBuilder;
 use super::csv::{Cell, Splitter};
 use super::infer::{Inference, InferredColumn};
@@ -15,6 +16,9 @@ use super::options::Format;
 use super::value::Value;
 use super::{json, DataError, Options};
 use crate::Batch;
+
+const LAYOUT_ADVICE: &str = "if lines precede the header, set skip_lines (--skip-lines); \
+                             if the header is missing or wrong, set columns (--columns)";
 
 /// How much of a block was read.
 #[derive(Debug, Default)]
@@ -43,11 +47,12 @@ pub fn read_text(
     options: &Options,
 ) -> Result<(Batch, Consumed), DataError> {
     let matcher = Matcher::new(&schema.fields, options);
+    let budget = Budget::new(options);
     let mut sink = BatchSink {
         columns: schema
             .fields
             .iter()
-            .map(|field| ColumnBuilder::new(field, options))
+            .map(|field| ColumnBuilder::new(field, options, &budget))
             .collect(),
         defaults: matcher.defaults()?,
         matcher,
@@ -91,7 +96,7 @@ fn read(block: &[u8], options: &Options, sink: &mut dyn RowSink) -> Result<Consu
         partial: options.partial || invalid,
         options,
         sink,
-        splitter: Splitter::new(options.delimiter.unwrap_or(b',')),
+        splitter: Splitter::new(options),
         consumed: Consumed {
             header: options.header.clone(),
             ..Consumed::default()
@@ -138,9 +143,9 @@ impl<'a> BlockReader<'a> {
             || csv && self.consumed.header.is_none()
         {
             let rest = self.text.get(self.consumed.bytes..).unwrap_or_default();
-            let length = match csv {
-                true => self.read_record(rest)?,
-                false => self.read_line(rest)?,
+            let length = match self.options.format {
+                Format::Csv => self.read_record(rest)?,
+                _ => self.read_object(rest)?,
             };
             match length {
                 Some(length) => self.consumed.bytes += length,
@@ -184,7 +189,7 @@ impl<'a> BlockReader<'a> {
             }
             _ if self.options.skip => self.consumed.rows += 1,
             (Some(width), found) if width != found => {
-                let reason = format!("expected {width} cells as in the header, but found {found}");
+                let reason = format!("expected {width} cells, but found {found}; {LAYOUT_ADVICE}");
                 return Err(self.cell_error(&reason));
             }
             _ => {
@@ -195,12 +200,17 @@ impl<'a> BlockReader<'a> {
         Ok(Some(length))
     }
 
-    fn read_line(&mut self, text: &str) -> Result<Option<usize>, DataError> {
-        let line = text.split_inclusive('\n').next();
-        let Some(line) = line.filter(|line| !self.partial || line.ends_with('\n')) else {
+    fn read_object(&mut self, text: &str) -> Result<Option<usize>, DataError> {
+        let row = if self.options.format == Format::JsonArray {
+            json::next_array_row(text, self.partial).map_err(DataError::new)?
+        } else {
+            let line = text.split_inclusive('\n').next();
+            line.filter(|line| !self.partial || line.ends_with('\n'))
+                .map(|line| (line.trim_ascii_end(), line.len()))
+        };
+        let Some((content, length)) = row else {
             return Ok(None);
         };
-        let content = line.trim_ascii_end();
         if !content.is_empty() {
             if !self.options.skip {
                 let entries = json::split_object(content)?;
@@ -208,7 +218,7 @@ impl<'a> BlockReader<'a> {
             }
             self.consumed.rows += 1;
         }
-        Ok(Some(line.len()))
+        Ok(Some(length))
     }
 }
 
@@ -226,7 +236,7 @@ struct BatchSink<'a> {
 impl RowSink for BatchSink<'_> {
     fn header(&mut self, names: &[String]) -> Result<(), DataError> {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        self.positions = self.matcher.columns(&names)?;
+        self.positions = self.matcher.columns(&names, LAYOUT_ADVICE)?;
         Ok(())
     }
 
@@ -243,6 +253,7 @@ impl RowSink for BatchSink<'_> {
 
     fn object(&mut self, entries: &[(Cow<'_, str>, &str)], row: usize) -> Result<(), DataError> {
         let mut matched = false;
+        let mut all_keys = None;
         for (key, text) in entries {
             let found = match self.keys.get(&**key) {
                 Some(found) => *found,
@@ -255,8 +266,9 @@ impl RowSink for BatchSink<'_> {
                 KeyMatch::Field(index) => index,
                 KeyMatch::Ignored => continue,
                 KeyMatch::NearRename => {
-                    let keys: Vec<&str> = entries.iter().map(|(key, _)| &**key).collect();
-                    self.matcher.check_missed_rename(key, &keys)?;
+                    let keys = all_keys
+                        .get_or_insert_with(|| entries.iter().map(|(key, _)| &**key).collect());
+                    self.matcher.check_missed_rename(key, keys)?;
                     continue;
                 }
             };
@@ -271,7 +283,7 @@ impl RowSink for BatchSink<'_> {
             }
         }
         if let Some((first, _)) = entries.first().filter(|_| !matched) {
-            return Err(self.matcher.no_match(first));
+            return Err(self.matcher.no_match(first, "check the keys"));
         }
         for (column, default) in self.columns.iter_mut().zip(&self.defaults) {
             if column.len() == row {

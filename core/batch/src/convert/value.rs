@@ -2,8 +2,12 @@
 
 use std::borrow::Cow;
 use std::fmt::{Debug, Write};
+use std::ops::Range;
 
-use super::{time, Converted};
+use arrow_data::ArrayData;
+
+use super::budget::TOO_LARGE;
+use super::{foreign, json, time, Converted};
 
 /// One value as its source has it. Times are in nanoseconds.
 #[derive(Debug, Clone)]
@@ -31,6 +35,8 @@ pub(super) enum Value<'a> {
     Time(i128),
     Duration(i128),
     List(Vec<Value<'a>>),
+    /// A list in Arrow data. It may have far more elements than its buffers have bytes.
+    Elements(&'a ArrayData, Range<usize>),
     Object(Vec<(Cow<'a, str>, Value<'a>)>),
     /// Something that no field accepts, with the reason.
     Invalid(&'static str),
@@ -55,7 +61,7 @@ impl Value<'_> {
             Self::Date(_) => "got a date",
             Self::Time(_) => "got a time of day",
             Self::Duration(_) => "got a duration",
-            Self::List(_) => "got a list",
+            Self::List(_) | Self::Elements(..) => "got a list",
             Self::Json(_) | Self::Object(_) => {
                 "got a nested value, which loads into STRING as JSON"
             }
@@ -63,14 +69,30 @@ impl Value<'_> {
         }
     }
 
-    /// Appends the text spelling, without quotes.
-    pub(super) fn write_text(&self, out: &mut String) -> Converted {
+    /// Visits the elements of a list, or of a JSON array in text.
+    pub(super) fn for_each_element(
+        &self,
+        visit: &mut dyn FnMut(&Value<'_>) -> Converted,
+    ) -> Converted {
+        match self {
+            Self::List(items) => items.iter().try_for_each(visit),
+            Self::Elements(array, range) => range
+                .clone()
+                .try_for_each(|index| visit(&foreign::value(array, index))),
+            Self::Json(text) => json::for_each_item(text, |item| visit(&json::file_value(item))),
+            Self::String(text) | Self::Text(text) => Value::Json(text).for_each_element(visit),
+            _ => Err(self.mismatch()),
+        }
+    }
+
+    /// Appends the text spelling, without quotes. Fails once `out` exceeds `max_bytes`.
+    pub(super) fn write_text(&self, out: &mut String, max_bytes: usize) -> Converted {
         match self {
             Self::Null => out.push_str("null"),
             Self::Bool(value) => write_debug(value, out),
             Self::Int(value) => write_debug(value, out),
             Self::F32(value) if value.is_finite() => write_debug(value, out),
-            Self::F32(value) => Self::F64(f64::from(*value)).write_text(out)?,
+            Self::F32(value) => Self::F64(f64::from(*value)).write_text(out, max_bytes)?,
             Self::F64(value) | Self::HostFloat(value) => match *value {
                 f64::INFINITY => out.push_str("Infinity"),
                 f64::NEG_INFINITY => out.push_str("-Infinity"),
@@ -90,12 +112,14 @@ impl Value<'_> {
             Self::Date(ns) => time::write_date(*ns, out)?,
             Self::Time(ns) => time::write_time(*ns, out),
             Self::Duration(ns) => time::write_duration(*ns, out),
-            Self::List(items) => {
+            Self::List(_) | Self::Elements(..) => {
+                let mut separator = "";
                 out.push('[');
-                for (index, item) in items.iter().enumerate() {
-                    out.push_str(if index == 0 { "" } else { "," });
-                    item.write_json(out)?;
-                }
+                self.for_each_element(&mut |item| {
+                    out.push_str(separator);
+                    separator = ",";
+                    item.write_json(out, max_bytes)
+                })?;
                 out.push(']');
             }
             Self::Object(entries) => {
@@ -104,7 +128,7 @@ impl Value<'_> {
                     out.push_str(if index == 0 { "" } else { "," });
                     write_json_string(key, out)?;
                     out.push(':');
-                    item.write_json(out)?;
+                    item.write_json(out, max_bytes)?;
                 }
                 out.push('}');
             }
@@ -114,18 +138,21 @@ impl Value<'_> {
     }
 
     /// Appends the text spelling, in quotes unless it is valid JSON as it is.
-    fn write_json(&self, out: &mut String) -> Converted {
+    fn write_json(&self, out: &mut String, max_bytes: usize) -> Converted {
+        if out.len() > max_bytes {
+            return Err(TOO_LARGE);
+        }
         let is_unquoted = match self {
             Self::String(text) | Self::Text(text) => return write_json_string(text, out),
             Self::F32(value) => value.is_finite(),
             Self::F64(value) | Self::HostFloat(value) => value.is_finite(),
             Self::Null | Self::Bool(_) | Self::Int(_) | Self::Decimal(_) | Self::Number(_) => true,
-            Self::Json(_) | Self::List(_) | Self::Object(_) => true,
+            Self::Json(_) | Self::List(_) | Self::Elements(..) | Self::Object(_) => true,
             _ => false,
         };
         let quote = if is_unquoted { "" } else { "\"" };
         out.push_str(quote);
-        self.write_text(out)?;
+        self.write_text(out, max_bytes)?;
         out.push_str(quote);
         Ok(())
     }
@@ -136,7 +163,7 @@ impl Value<'_> {
             return Ok(());
         }
         let start = out.len();
-        self.write_text(out)?;
+        self.write_text(out, usize::MAX)?;
         let cell = out.as_bytes().get(start..).unwrap_or_default();
         let special = |byte: &u8| *byte == delimiter || matches!(byte, b'"' | b'\r' | b'\n');
         if cell.is_empty() || cell.iter().any(special) {
