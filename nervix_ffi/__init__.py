@@ -18,7 +18,7 @@ if not library().bundled:
 
 # isort: split
 from nervix_ffi._data.arrow import Table
-from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.batch import Batch, BatchData
 from nervix_ffi._data.column import Column
 from nervix_ffi._data.fields import Field, Level
 from nervix_ffi._data.schema import Schema
@@ -65,6 +65,7 @@ from nervix_ffi._results.outcome import (
 from nervix_ffi._results.plan_step import PlanStep
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome
 from nervix_ffi._results.writer import FailedRows, WriterStats
+from nervix_ffi._selector import Selector
 from nervix_ffi._sync.clock import Clock, ClockReading
 from nervix_ffi._sync.consumer import Consumer, Delivery
 from nervix_ffi._sync.execution import Execution
@@ -141,6 +142,7 @@ __all__ = [
     "Backup",
     "BackupDomain",
     "Batch",
+    "BatchData",
     "BatchDefect",
     "BatchFailed",
     "CancelToken",
@@ -222,6 +224,7 @@ __all__ = [
     "RowRange",
     "Rows",
     "Schema",
+    "Selector",
     "Session",
     "Settlement",
     "SettlementFailed",

@@ -6,10 +6,28 @@ import os
 import subprocess
 import sys
 
-from nervix_ffi._platform import replace_process, use_utf8_pipes
-from nervix_ffi._text import escape_controls
+from nervix_ffi._callbacks import call_handler, check_callback
+from nervix_ffi._platform import (
+    make_private,
+    register_at_fork,
+    replace_process,
+    try_lock,
+    use_utf8_pipes,
+)
+from nervix_ffi._text import escape_controls, one_line, printable_text
 
-__all__ = ["escape_controls", "relaunch_with_library", "use_utf8_pipes"]
+__all__ = [
+    "call_handler",
+    "check_callback",
+    "escape_controls",
+    "make_private",
+    "one_line",
+    "printable_text",
+    "register_at_fork",
+    "relaunch_with_library",
+    "try_lock",
+    "use_utf8_pipes",
+]
 
 
 def relaunch_with_library(path: str | None) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.call import Call
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._native.handle import Handle
+from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import (
     official,
 )
@@ -37,6 +37,9 @@ MAX_DEADLINE_S = 86_400
 
 #: A read that fails with CONNECT sooner than this was refused, rather than out of retries.
 MIN_OUTAGE_S = 1.0
+
+#: The library can wait for only one batch. This is how long a later one can go unnoticed.
+POLL_INTERVAL_MS = 5
 
 #: The time for the library to send a close whose token has already ended.
 START_CLOSING_MS = 50
@@ -216,6 +219,25 @@ def wait(
         call.run()
     finally:
         call.end()
+
+
+class PolledCall(Call):
+    """A Selector's wait. No call of this library can wake it, so it repeats a repeatable one."""
+
+    __slots__ = ()
+
+    def _new_token(self) -> CData:
+        return TOKEN  # type: ignore[return-value]
+
+    def poll(self) -> bool:
+        try:
+            wait(None, self._function, Deadline(0, None), *self._arguments)
+        except DeadlineError:
+            return False
+        return True
+
+    def remaining(self) -> float:
+        return POLL_INTERVAL_MS / 1000
 
 
 def read_through_outages(read: Callable[..., CData], *arguments: object) -> CData:

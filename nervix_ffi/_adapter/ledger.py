@@ -16,7 +16,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._adapter.batches import to_stream
-from nervix_ffi._adapter.calls import check_token
+from nervix_ffi._adapter.calls import POLL_INTERVAL_MS, check_token
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.library import ffi, official
 from nervix_ffi._native.log import logger
@@ -29,8 +29,6 @@ from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: The library can wait for only one batch. This is how long a later one can go unnoticed.
-POLL_INTERVAL_MS = 5
 #: These three are as in the bundled library.
 MAX_LISTED = 100
 WARNING_INTERVAL_S = 10.0

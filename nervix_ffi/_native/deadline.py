@@ -13,9 +13,6 @@ from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentErro
 #: The wait for a timeout of 0. The library checks the deadline before returning a ready result.
 MIN_WAIT_S = 0.01
 
-#: How often a wait outside the library checks its cancel token.
-POLL_INTERVAL_S = 0.05
-
 #: Out of the reach of freezegun, under which timeouts would never expire.
 _clock = SimpleNamespace(now=time.monotonic)
 

@@ -42,6 +42,21 @@ class Statement:
     kind: str
     file: str | None = None
 
+    @staticmethod
+    def split(script: str) -> list[Statement]:
+        """Split a script into its statements, without sending anything.
+
+        >>> [each.kind for each in nervix_ffi.Statement.split("USE shop; SHOW INGESTORS;")]
+        ['USE', 'READ']
+
+        Args:
+            script: The text of the script.
+
+        Returns:
+            The statements, in order.
+        """
+        return split(script)
+
     @property
     def selects(self) -> str | None:
         """The domain that a USE selects."""

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast
 
+from nervix_ffi._callbacks import CallbackKindError
 from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
@@ -23,7 +24,7 @@ from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._runtime.attempts import FAILED_ATTEMPTS
-from nervix_ffi._runtime.concurrency import CallbackKindError, call_handler, check_callback
+from nervix_ffi._runtime.concurrency import call_handler, check_callback
 from nervix_ffi._runtime.wait import wait
 from nervix_ffi._sync.endpoint import Endpoint
 from nervix_ffi._sync.stream import CallIterator, Source, Stream

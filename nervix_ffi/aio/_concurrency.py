@@ -8,32 +8,22 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-from asyncio import sleep, to_thread
-from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Iterator, Sized
+from asyncio import to_thread
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Sized
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from typing import Any
 
+from nervix_ffi._callbacks import CallbackKindError, check_finished, check_handled
+from nervix_ffi._callbacks import check_callback as check_kind
 from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.rows import snapshot
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.waker import Waiters
-from nervix_ffi._runtime import concurrency as blocking
 from nervix_ffi.aio._wait import pause
 
-__all__ = [
-    "BatchReader",
-    "Wakeup",
-    "Worker",
-    "call_back",
-    "call_handler",
-    "check_callback",
-    "convert",
-    "sleep",
-    "to_thread",
-]
+__all__ = ["BatchReader", "call_back", "call_handler", "check_callback", "convert", "to_thread"]
 
 #: Up to this size, converting takes about as long as handing the work to a thread.
 MAX_INLINE_ROWS = 256
@@ -45,72 +35,30 @@ CLOSE_TIMEOUT_S = 1.0
 
 def check_callback(callback: object, name: str) -> None:
     """Refuse a callback whose body would never run, as far as that shows before calling it."""
-    blocking.check_callback(callback, name, allow_async=True)
+    check_kind(callback, name, allow_async=True)
 
 
 async def call_back(callback: Callable[..., object], *arguments: object) -> None:
     """Run a quick callback, such as a progress report. It may be plain or async."""
     result = callback(*arguments)
-    blocking.check_finished(await result if inspect.isawaitable(result) else result)
+    check_finished(await result if inspect.isawaitable(result) else result)
 
 
 async def call_handler(handler: Callable[..., object], *arguments: object) -> None:
     """Run a callback that does real work. It must be async, or it would block the loop."""
     result = handler(*arguments)
     if not inspect.isawaitable(result):
-        raise blocking.CallbackKindError(
+        raise CallbackKindError(
             "the handler is not async; use async def, and asyncio.to_thread for blocking work"
         )
-    blocking.check_handled(await result)
-
-
-class Wakeup:
-    """An event that any thread can set and one task waits for."""
-
-    def __init__(self) -> None:
-        self._future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def set(self) -> None:
-        """Wake the task."""
-        with suppress(RuntimeError):  # Its loop is closed.
-            self._future.get_loop().call_soon_threadsafe(self._future.cancel)
-
-    async def wait(self, seconds: float) -> None:
-        """Wait until the event is set, or for ``seconds``."""
-        await asyncio.wait([self._future], timeout=seconds)
-
-
-class Worker:
-    """A task that is started on demand."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._task: asyncio.Task[None] | None = None
-
-    def start(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run the function, unless the worker is running."""
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._run(function), name=self._name)
-
-    @staticmethod
-    async def _run(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        await sleep(0)  # An eager task factory would run the function inside ``start``.
-        await function()
-
-    def retire(self) -> None:
-        """Record that the function is about to return."""
-        self._task = None
-
-    def is_current(self) -> bool:
-        """Return whether the caller runs in this worker."""
-        return self._task is asyncio.current_task()
+    check_handled(await result)
 
 
 async def convert(to_batch: Callable[[Any], Batch], data: object) -> Batch:
     """Convert data, in a thread unless it is small. Other tasks always get a turn."""
     if isinstance(data, Batch) or (isinstance(data, Sized) and len(data) <= MAX_INLINE_ROWS):
         batch = to_batch(data)
-        await sleep(0)
+        await asyncio.sleep(0)
         return batch
 
     def convert_and_encode() -> Batch:

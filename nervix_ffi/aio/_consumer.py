@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast
 
+from nervix_ffi._callbacks import CallbackKindError
 from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
@@ -22,7 +23,6 @@ from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._runtime.attempts import FAILED_ATTEMPTS
-from nervix_ffi._runtime.concurrency import CallbackKindError
 from nervix_ffi.aio._concurrency import call_handler, check_callback
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._stream import CallIterator, Source, Stream

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
 from nervix_ffi._enum import enum_or_int
-from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
@@ -179,8 +179,21 @@ class Endpoint(Uncopyable):
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
-    async def _ensure_open(self, deadline: Deadline) -> None:
-        """Reopen an ended endpoint, or raise, as the next call on it would."""
+    async def ensure_open(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> None:
+        """If the endpoint has ended, reopen it or raise, as the next call on it would.
+
+        Args:
+            timeout: Seconds to wait for START, with ``reopen=True``. After that, reopening
+                continues in the background.
+            cancel: A token that ends the wait.
+
+        Raises:
+            ReopenRequiredError: It has ended for good, or was opened without ``reopen=True``.
+            DeadlineError: Its domain is still stopped.
+        """
+        deadline = Deadline(timeout, cancel)
         if self.state == EndpointState.REOPEN_REQUIRED:
             error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
             await self._reopen_or_raise(self._handle, error, deadline)

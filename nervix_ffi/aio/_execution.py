@@ -115,11 +115,9 @@ class Execution(Uncopyable):
             )
             if report is not None:
                 report()
-            outcome = read_outcome(out.pointer, self.query, self.line)
+            outcome = self._read_outcome(out.pointer)
             if debug:
                 logger.debug("command %s: %s", self.reference, outcome.disposition)
-            if self._on_outcome is not None:
-                self._on_outcome(outcome)
             if check and not outcome.completed:
                 raise to_exception(outcome)
             return outcome
@@ -128,6 +126,12 @@ class Execution(Uncopyable):
             BaseException.__setattr__(error, "execution", self)
             BaseException.__setattr__(error, "reference", self.reference)
             raise
+
+    def _read_outcome(self, pointer: CData) -> Outcome:
+        outcome = read_outcome(pointer, self.query, self.line)
+        if self._on_outcome is not None:
+            self._on_outcome(outcome)
+        return outcome
 
     def _report(self, progress: Progress) -> None:
         counts = call_with_outputs(

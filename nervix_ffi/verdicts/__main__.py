@@ -7,8 +7,7 @@ import sys
 from contextlib import closing
 from datetime import datetime
 
-from nervix_ffi._platform import use_utf8_pipes
-from nervix_ffi._text import one_line
+from nervix_ffi._util import one_line, use_utf8_pipes
 from nervix_ffi.verdicts._journal import (
     _SECTIONS,
 )

@@ -12,32 +12,26 @@ from datetime import datetime
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
-from nervix_ffi._data.batch import BatchData
-from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import require
-from nervix_ffi._plexus.statements import bind_params, split
-from nervix_ffi._runtime.concurrency import call_handler, check_callback
-from nervix_ffi._sync.producer import Producer
-from nervix_ffi._sync.session import Session
-from nervix_ffi._text import printable_text
+from nervix_ffi import BatchData, Producer, Session, Statement, library
+from nervix_ffi._util import call_handler, check_callback, printable_text
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.errors import (
     ClosedError,
     DeadlineError,
     Error,
     InvalidArgumentError,
+    UnsupportedError,
 )
 from nervix_ffi.verdicts._sender import (
-    ATTEMPT_SECONDS,
     IN_FLIGHT,
     MUTATION_ERROR_CLASSES,
     Result,
     Sender,
     is_usable,
+    logger,
     name_destination,
 )
-from nervix_ffi.verdicts._store import POLL_SECONDS, JournalFile, Record
+from nervix_ffi.verdicts._store import POLL_SECONDS, Countdown, JournalFile, Record
 
 #: The clock skew allowed between a client and whatever enforces deadlines.
 _SKEW_SECONDS = 120.0
@@ -45,8 +39,8 @@ _SKEW_SECONDS = 120.0
 #: How long Nervix keeps the outcome of a command by default (Client manual, E-4).
 _COMMAND_LIFETIME_SECONDS = 900.0
 
-#: The first delay between polls for outcomes. It doubles up to POLL_SECONDS.
-_MIN_POLL_SECONDS = 0.001
+#: How long to wait for the health URL, and for writes in flight after an exception.
+_BRIEF_SECONDS = 2.0
 
 
 def classify_mutation_error(code: str) -> str:
@@ -208,24 +202,20 @@ class WriteJournal:
         if undetermined := len(self.undetermined()):
             logger.warning("the journal %s has %d undetermined writes", self.path, undetermined)
         self._housekeeping()
-        self._tasks = {
-            self._report,
-            self._sender.send_batches,
-            self._sender.send_commands,
-            self._sender.reopen_producers,
-        }
-        self._threads = {
-            task: threading.Thread(target=self._repeat, args=[task], daemon=True)
-            for task in self._tasks
-        }
-        for thread in self._threads.values():
-            thread.start()
+        self._is_reporting = True
+        self._last_error = ""
+        self._sending = threading.Thread(target=self._send, name="nervix-journal", daemon=True)
+        self._reporting = threading.Thread(
+            target=self._run_handlers, name="nervix-journal-handlers", daemon=True
+        )
+        self._sending.start()
+        self._reporting.start()
 
     def __enter__(self) -> WriteJournal:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        self.close(timeout=None if kind is None else ATTEMPT_SECONDS)
+        self.close(timeout=None if kind is None else _BRIEF_SECONDS)
 
     def close(self, *, timeout: float | None = None) -> None:
         """Wait for writes in flight and running handlers, then close the file.
@@ -237,25 +227,25 @@ class WriteJournal:
         """
         if self._file.closed:
             return
-        deadline = Deadline(timeout, None)
-        self._stop(self._report, deadline)  # First, because handlers may submit writes.
-        self._sender.closing.trigger()
-        self._stop(self._sender.reopen_producers, deadline)
-        self._stop(self._sender.send_commands, deadline)
-        self._stop(self._sender.send_batches, deadline)
-        self._release(self._file.process)
-        self._file.close()
+        countdown = Countdown(timeout)
 
-    def _stop(self, task: Callable[[], None], deadline: Deadline) -> None:
-        # An unanswered command is retried back to back, so wait only for the current attempts.
+        # An unanswered command is attempted again and again, so wait only for the current attempts.
         def attempts() -> set[tuple[str, int]]:
             return set(self._file.select("batch_id, attempts", IN_FLIGHT))
 
         current = attempts()
-        self._file.until(lambda: current.isdisjoint(attempts()), deadline.remaining())
-        self._tasks.discard(task)
+        self._file.until(lambda: current.isdisjoint(attempts()), countdown.remaining())
+        self._is_reporting = False  # First, because handlers may submit writes.
+        self._join(self._reporting, countdown)
+        self._sender.closing = True
+        self._join(self._sending, countdown)
+        self._release(self._file.process)
+        self._file.close()
+
+    def _join(self, thread: threading.Thread, countdown: Countdown) -> None:
         self._file.wake()
-        self._threads[task].join(min(deadline.remaining(), threading.TIMEOUT_MAX))
+        if thread is not threading.current_thread():  # A handler may close the journal.
+            thread.join(min(countdown.remaining(), threading.TIMEOUT_MAX))
 
     def submit(
         self,
@@ -295,8 +285,9 @@ class WriteJournal:
             JournalError: The batch could not be recorded, and was not sent.
         """
         _require_blocking(producer, Producer)
-        deadline = Deadline(timeout, None)
-        batch, grant = producer.batch(rows, cast=cast), producer.grant
+        countdown = Countdown(timeout)
+        batch = producer.batch(rows, cast=cast)
+        grant = producer.grant
         data = bytes(batch.ipc)
         if len(batch) > grant.max_batch_rows or len(data) > grant.max_batch_bytes:
             raise InvalidArgumentError(
@@ -308,8 +299,9 @@ class WriteJournal:
         if producer.state == EndpointState.CLOSED:
             raise ClosedError("the producer is closed; open a new one")
         with suppress(DeadlineError):  # With reopen=True, the batch waits in the journal.
-            producer._ensure_open(Deadline(0, None))
-        write, destination = Write(self, uuid.uuid4().hex), name_destination(producer)
+            producer.ensure_open(timeout=0)
+        write = Write(self, uuid.uuid4().hex)
+        destination = name_destination(producer)
         self._add(
             write,
             producer,
@@ -325,7 +317,7 @@ class WriteJournal:
                 write.batch_id not in self._sender.unsent
                 or not self._can_send(producer, destination)
             ),
-            deadline.remaining(),
+            countdown.remaining(),
         )
         return write
 
@@ -362,14 +354,15 @@ class WriteJournal:
             JournalError: The command could not be recorded, and was not sent.
         """
         _require_blocking(session, Session)
-        require("nxx_session_prepare", "journalling a command")
-        deadline, query = Deadline(timeout, None), bind_params(statement, params)
-        statements = split(query)
+        _require_recovery()
+        countdown = Countdown(timeout)
+        execution = session.prepare(statement, params)
+        statements = Statement.split(execution.query)
         if len(statements) != 1 or statements[0].kind not in ("", "DOMAIN", "COMMAND", "READ"):
             raise InvalidArgumentError(
                 "a journal takes plain commands, one at a time; use session.execute for this"
             )
-        write = Write(self, session.prepare(query).reference)
+        write = Write(self, execution.reference)
         destination = name_destination(session)
         self._add(
             write,
@@ -377,7 +370,7 @@ class WriteJournal:
             destination=destination,
             kind=kind,
             note=note,
-            data=query,
+            data=execution.query,
             idempotent=False,
         )
         self._file.until(
@@ -386,7 +379,7 @@ class WriteJournal:
                 or destination in self._sender.stalled
                 or write._is_settled()
             ),
-            deadline.remaining(),
+            countdown.remaining(),
         )
         return write
 
@@ -401,7 +394,7 @@ class WriteJournal:
             raise
 
     def _can_send(self, target: Producer | Session, destination: str) -> bool:
-        return not self._sender.closing.triggered and is_usable(target, destination)
+        return not self._sender.closing and is_usable(target, destination)
 
     def resume(self, target: Producer | Session) -> None:
         """Start sending the pending writes of a destination.
@@ -415,7 +408,7 @@ class WriteJournal:
         """
         _require_blocking(target, Producer, Session)
         if isinstance(target, Session):
-            require("nxx_session_prepare", "resuming journalled commands")
+            _require_recovery()
         self._sender.targets[name_destination(target)] = target
         self._file.wake()
 
@@ -428,7 +421,7 @@ class WriteJournal:
         state = self._session_state()
         if self.health_url is not None and state in ("connecting", "unreachable"):
             try:
-                urlopen(self.health_url, timeout=ATTEMPT_SECONDS).close()
+                urlopen(self.health_url, timeout=_BRIEF_SECONDS).close()
             except HTTPError as response:
                 response.close()  # Any response shows that the server is reachable.
             except OSError:
@@ -449,7 +442,7 @@ class WriteJournal:
         """Register a listener for rejected writes that no caller is waiting for.
 
         Args:
-            listener: Called in the journal's thread with each rejection not yet reported.
+            listener: Called in the handlers' thread with each rejection not yet reported.
 
         Raises:
             TypeError: ``listener`` is not a blocking function.
@@ -466,7 +459,7 @@ class WriteJournal:
 
         Args:
             kind: The ``kind`` passed to ``submit`` or ``execute``.
-            handler: Called in the journal's thread, with one write at a time.
+            handler: Called in the handlers' thread, with one write at a time.
 
         Raises:
             TypeError: ``handler`` is not a blocking function.
@@ -530,31 +523,46 @@ class WriteJournal:
         ids = self._file.ids(f"{where} ORDER BY number", **params)
         return [Write(self, batch_id) for batch_id in ids]
 
-    def _repeat(self, task: Callable[[], None]) -> None:
-        """Run ``task`` after each change and periodically, and a last time when it is stopped."""
-        delay, last_error, seen = _MIN_POLL_SECONDS, "", 0
+    def _send(self) -> None:
+        """Run the sending thread."""
+        try:
+            while not self._file.closed:
+                self._attempt(self._sender.wait)
+                self._attempt(self._sender.step)
+                if self._sender.closing and self._sender.is_idle:
+                    return
+                if time.monotonic() >= self._next_housekeeping:
+                    self._attempt(self._housekeeping)
+        finally:
+            self._sender.close()
+
+    def _run_handlers(self) -> None:
+        """Run the handlers after each change, and until nothing changes once it is stopped."""
+        seen = 0
 
         def changed() -> bool:
             return self._file.changes != seen
 
         while not self._file.closed:
-            seen, stopping = self._file.changes, task not in self._tasks
-            try:
-                task()
-            except Exception as error:  # A full disk, for example. The next round retries.
-                if str(error) != last_error and not self._file.closed:
-                    logger.exception("the journal failed and will retry")
-                last_error = str(error)
-            polling = task == self._sender.send_batches and self._sender.submissions
-            if stopping and not polling and not changed():
+            seen = self._file.changes
+            is_stopping = not self._is_reporting
+            self._attempt(self._report)
+            if is_stopping and not changed():
                 return
-            woken = self._file.until(changed, delay if polling else POLL_SECONDS)
-            delay = _MIN_POLL_SECONDS if woken else min(2 * delay, POLL_SECONDS)
+            self._file.until(changed, POLL_SECONDS)
+
+    def _attempt(self, task: Callable[[], None]) -> None:
+        try:
+            task()
+        except Exception as error:  # A full disk, for example. The next round retries.
+            if str(error) != self._last_error and not self._file.closed:
+                logger.exception("the journal failed and will retry")
+            self._last_error = str(error)
+            if not self._file.closed:
+                time.sleep(POLL_SECONDS)
 
     def _report(self) -> None:
         """Pass rejected writes to listeners and compensation handlers."""
-        if time.monotonic() >= self._next_housekeeping:
-            self._housekeeping()
         new = "state = 'rejected' AND reported = 0 AND (process IS NULL OR process = :process)"
         for batch_id in self._file.ids(new) if self._listeners else ():
             if batch_id not in self._awaited:
@@ -611,6 +619,14 @@ class WriteJournal:
         self._file.change("process = NULL", owned, owner=process)
         compensating = "state = 'rejected' AND compensation = :owner"
         self._file.change("compensation = 'unfinished'", compensating, owner=process)
+
+
+def _require_recovery() -> None:
+    if not library().bundled:
+        raise UnsupportedError(
+            f"{library().path} cannot recover a command of an earlier session; "
+            "journal commands with the bundled library"
+        )
 
 
 def _require_blocking(target: object, *classes: type) -> None:

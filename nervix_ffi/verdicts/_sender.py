@@ -1,20 +1,29 @@
 """Sends journalled writes and records their outcomes.
 
-Only the journal's own threads send. That keeps writes in order, and it means that Ctrl-C in the
-caller can never separate sending a write from recording that it was sent.
+Only the journal's own thread sends. That keeps writes in order, and it means that Ctrl-C in the
+caller can never separate sending a write from recording that it was sent. The thread never waits
+for one destination, so none can delay another.
 """
 
 from __future__ import annotations
 
+import logging
 import time
+from collections.abc import Container
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 from weakref import WeakSet
 
-from nervix_ffi._native.deadline import CancelToken, Deadline
-from nervix_ffi._native.log import logger
-from nervix_ffi._sync.producer import Producer, Submission
-from nervix_ffi._sync.session import Session
+from nervix_ffi import (
+    CancelToken,
+    Execution,
+    InFlight,
+    Outcome,
+    Producer,
+    Selector,
+    Session,
+    SubmissionOutcome,
+)
 from nervix_ffi.enums import (
     Admission,
     Disposition,
@@ -23,6 +32,7 @@ from nervix_ffi.enums import (
     SubmissionResult,
 )
 from nervix_ffi.errors import (
+    CancelledError,
     ClosedError,
     DeadlineError,
     Error,
@@ -30,6 +40,10 @@ from nervix_ffi.errors import (
     ReopenRequiredError,
 )
 from nervix_ffi.verdicts._store import POLL_SECONDS, JournalFile, Record
+
+logger = logging.getLogger("nervix_ffi")
+
+Target = TypeVar("Target", Producer, Session)
 
 #: The codes for which a write is rejected. Every other code is transient.
 MUTATION_ERROR_CLASSES = {
@@ -59,13 +73,12 @@ _TRANSITIONS = {
 _QUEUED = (
     "state = 'waiting' AND destination = :destination AND (process IS NULL OR process = :process)"
 )
-#: The delay between attempts doubles from 0.2 s to 51 s.
-_DUE = "(attempts = 0 OR attempted_at + 0.1 * (1 << min(attempts, 9)) <= :now)"
+#: The delay between attempts doubles from 0.2 s to 51 s. It starts over after a takeover.
+_DUE = "(attempts = 0 OR process IS NULL OR attempted_at + 0.1 * (1 << min(attempts, 9)) <= :tick)"
 IN_FLIGHT = "state = 'sent' AND process = :process"
 
-#: The timeout of one attempt, so that a slow destination does not hold up the others.
-ATTEMPT_SECONDS = 2.0
-_REOPEN_SECONDS = 30.0
+#: How long an attempt to run a command waits for a connection.
+_CONNECT_SECONDS = 2.0
 
 
 class Result(NamedTuple):
@@ -75,8 +88,19 @@ class Result(NamedTuple):
     reason: str
 
 
+class _Attempt(NamedTuple):
+    """A command in flight."""
+
+    record: Record
+    session: Session
+    started_at: float
+
+
 class Sender:
-    """Moves the writes of one process from ``waiting`` to a verdict."""
+    """Moves the writes of one process from ``waiting`` to a verdict.
+
+    The sending thread calls ``wait``, ``step`` and ``close``.
+    """
 
     def __init__(self, file: JournalFile) -> None:
         self._file = file
@@ -86,98 +110,151 @@ class Sender:
         self.unsent: dict[str, Producer | Session] = {}
         #: When to retry each destination whose last attempt failed, in monotonic seconds.
         self.stalled: dict[str, float] = {}
-        #: The submission and size in bytes of each batch in flight.
-        self.submissions: dict[str, tuple[Submission, int]] = {}
-        self.closing = CancelToken()
+        #: Once set, no attempt starts.
+        self.closing = False
+        self._selector = Selector()
+        self._batches: dict[Producer, InFlight[str]] = {}
+        self._commands: dict[Execution, _Attempt] = {}
         self._ended: WeakSet[Producer] = WeakSet()
         #: Kept until they are on disk, which can take a while if the disk is full.
-        self._batch_results: dict[str, Result] = {}
-        self._command_results: dict[str, Result] = {}
+        self._results: dict[str, Result] = {}
+        self._changed = CancelToken()
+        file.on_change = lambda: self._changed.trigger()
 
-    def send_batches(self) -> None:
-        """Record the outcomes that have arrived, and send each ingestor's next batch."""
-        for batch_id, (submission, _) in list(self.submissions.items()):
-            if result := _poll(submission):
-                self._batch_results[batch_id] = result
-                del self.submissions[batch_id]
-        self.record(self._batch_results, IN_FLIGHT)
-        for batch_id, size, producer in self._queue_heads(Producer, f"{_QUEUED} AND {_DUE}"):
-            assert isinstance(producer, Producer)
-            if self._has_credit(producer, size) and (record := self._claim(batch_id)):
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing is in flight."""
+        return not (self._commands or any(self._batches.values()))
+
+    def wait(self) -> None:
+        """Wait for an outcome or a change of the file, and collect the outcomes."""
+        ready = []
+        with suppress(CancelledError, DeadlineError):
+            ready = self._selector.wait(timeout=POLL_SECONDS, cancel=self._changed)
+        self._changed = CancelToken()
+        for source in ready:
+            if isinstance(source, Execution):
+                self._finish(source, self._read_command(source))
+            else:
+                self._collect(source)
+        for execution, (_, session, started_at) in list(self._commands.items()):
+            is_overdue = time.monotonic() > started_at + _CONNECT_SECONDS
+            if is_overdue and session.connection_state != "online":
+                reason = f"the session is {session.connection_state}"
+                self._finish(execution, Result("no_answer", reason))
+
+    def step(self) -> None:
+        """Record the outcomes, and start the next write of each destination."""
+        self.record(self._results, IN_FLIGHT)
+        self._maintain_producers()
+        for batch_id, producer in self._queue_heads(Producer, f"{_QUEUED} AND {_DUE}"):
+            # Claiming a batch that cannot be sent would cost two writes to the disk.
+            has_room = len(self._batches.get(producer, ())) < producer.grant.batches
+            if has_room and (record := self._claim(batch_id)):
                 self._submit(producer, record)
+        # A domain's later commands may depend on its oldest one, so they wait for it.
+        busy = {attempt.record.destination for attempt in self._commands.values()}
+        for batch_id, session in self._queue_heads(Session, _QUEUED, skip=busy):
+            if record := self._claim(batch_id):
+                self._start(session, record)
+        self.record(self._results, IN_FLIGHT)
 
-    def _has_credit(self, producer: Producer, size: int) -> bool:
-        used = sum(n for sent, n in self.submissions.values() if sent.producer is producer)
-        # done() also collects the outcomes of batches that were sent outside the journal.
-        in_flight = sum(not submission.done() for submission in producer.pending())
-        return in_flight < producer.grant.batches and (
-            used == 0 or used + size <= producer.grant.bytes
-        )
+    def close(self) -> None:
+        """Give up on everything that is still in flight."""
+        for execution in self._commands:
+            self._selector.remove(execution)
+        for batches in self._batches.values():
+            batches.close(0)
 
-    def _submit(self, producer: Producer, record: Record) -> None:
-        try:
-            submission = producer.submit(record.data, timeout=ATTEMPT_SECONDS)
-        except InvalidArgumentError as error:
-            self._batch_results[record.batch_id] = Result("invalid_batch", str(error))
-        except Error as error:
-            self._batch_results[record.batch_id] = Result("not_sent", str(error))
-            self.stalled[record.destination] = time.monotonic() + 2 * POLL_SECONDS
-            return
-        else:
-            self.submissions[record.batch_id] = submission, len(record.data)
-            submission.ignore_failure()  # The journal reports it.
-        self.stalled.pop(record.destination, None)
-        self.unsent.pop(record.batch_id, None)
-        self._file.wake()
-
-    def reopen_producers(self) -> None:
-        """Reopen the producers that have ``reopen=True``, once their domain has restarted."""
-        for target in self.targets.copy().values():
+    def _maintain_producers(self) -> None:
+        """Let go of replaced producers, and reopen those with ``reopen=True`` in the background."""
+        targets = self.targets.copy().values()
+        for producer, batches in list(self._batches.items()):
+            if not batches:
+                self._selector.remove(batches)
+                if producer not in targets:
+                    self._batches.pop(producer).close(0)
+        for target in targets:
             if isinstance(target, Producer) and target not in self._ended:
                 try:
-                    target._ensure_open(Deadline(_REOPEN_SECONDS, self.closing))
+                    target.ensure_open(timeout=0)
                 except ReopenRequiredError as error:
                     self._ended.add(target)
                     logger.warning("the journal needs a new producer for %r: %s", target, error)
                 except Error:
                     continue  # Still stopped, or closed in the meantime.
 
-    def send_commands(self) -> None:
-        """Run each domain's oldest command. Later ones may depend on it, so they wait."""
-        self.record(self._command_results, IN_FLIGHT)
-        for batch_id, _, session in self._queue_heads(Session, _QUEUED):
-            assert isinstance(session, Session)
-            if record := self._claim(batch_id):
-                self._command_results[batch_id] = self._run(session, record)
-                self.record(self._command_results, IN_FLIGHT)
+    def _submit(self, producer: Producer, record: Record) -> None:
+        assert isinstance(record.data, bytes)
+        try:
+            if producer not in self._batches:
+                self._batches[producer] = InFlight(producer)
+            self._selector.add(self._batches[producer])
+            self._batches[producer].submit(record.data, record.batch_id, timeout=0)
+        except InvalidArgumentError as error:
+            self._results[record.batch_id] = Result("invalid_batch", str(error))
+        except Error as error:
+            self._results[record.batch_id] = Result("not_sent", str(error))
+            self._stall(record)
+            return
+        self.stalled.pop(record.destination, None)
+        self.unsent.pop(record.batch_id, None)
+        self._file.wake()
 
-    def _run(self, session: Session, record: Record) -> Result:
+    def _collect(self, batches: InFlight[str]) -> None:
+        for batch_id, outcome in batches.poll():
+            self._results[batch_id] = _classify_batch(outcome)
+        self.stalled.pop(name_destination(batches.producer), None)  # Credit has returned.
+
+    def _stall(self, record: Record) -> None:
+        self.stalled[record.destination] = time.monotonic() + 2 * POLL_SECONDS
+
+    def _start(self, session: Session, record: Record) -> None:
+        """Run a command, or recover the outcome of an earlier attempt (Client manual, E-3)."""
         self.stalled.pop(record.destination, None)
         try:
-            result = _execute(session, record)
+            # A command with an explicit reference never joins an open transaction.
+            execution = session.prepare(str(record.data), reference=record.batch_id)
+            if name_destination(session) == record.destination:
+                self._selector.add(execution)
+                self._commands[execution] = _Attempt(record, session, time.monotonic())
+                return
+            result = Result("not_sent", "the session has selected another domain")
         except Error as error:
-            result = Result("no_answer", str(error))
-            if isinstance(error, DeadlineError) and session.connection_state == "online":
-                return result  # The command is merely slow.
-        if result.code in ("no_answer", "not_sent"):
-            self.stalled[record.destination] = time.monotonic() + 2 * POLL_SECONDS
-        return result
+            result = _classify_command(record, error)
+        self._end_attempt(record, result)
 
-    def _queue_heads(self, kind: type, where: str) -> list[tuple[str, int, Producer | Session]]:
-        """Return the ID, size and target of the next write of each usable destination."""
+    def _read_command(self, execution: Execution) -> Result:
+        record = self._commands[execution].record
+        try:
+            return _classify_command(record, self._selector.outcome(execution))
+        except Error as error:
+            return _classify_command(record, error)
+
+    def _finish(self, execution: Execution, result: Result) -> None:
+        self._selector.remove(execution)
+        self._end_attempt(self._commands.pop(execution).record, result)
+
+    def _end_attempt(self, record: Record, result: Result) -> None:
+        self._results[record.batch_id] = result
+        if result.code in ("no_answer", "not_sent"):
+            self._stall(record)
+
+    def _queue_heads(
+        self, kind: type[Target], where: str, skip: Container[str] = ()
+    ) -> list[tuple[str, Target]]:
+        """Return the ID and the target of the next write of each usable destination."""
         heads = []
+        now = time.monotonic()
         for destination, latest in self.targets.copy().items():
-            stalled = self.stalled.get(destination, 0) > time.monotonic()
-            if self.closing.triggered or stalled or not isinstance(latest, kind):
+            is_blocked = destination in skip or self.stalled.get(destination, 0) > now
+            if self.closing or is_blocked or not isinstance(latest, kind):
                 continue
-            for batch_id, size in self._file.select(
-                "batch_id, length(data)",
-                f"{where} ORDER BY number LIMIT 1",
-                destination=destination,
-            ):
-                for target in (self.unsent.get(batch_id, latest), latest):
-                    if is_usable(target, destination):
-                        heads.append((batch_id, size, target))
+            first = f"{where} ORDER BY number LIMIT 1"
+            for batch_id in self._file.ids(first, destination=destination, tick=now):
+                for target in (self.unsent.get(batch_id), latest):
+                    if isinstance(target, kind) and is_usable(target, destination):
+                        heads.append((batch_id, target))
                         break
         return heads
 
@@ -186,9 +263,10 @@ class Sender:
 
         def claim() -> Record | None:
             claimed = self._file.change(
-                "state = 'sent', process = :process, attempts = attempts + 1, attempted_at = :now",
+                "state = 'sent', process = :process, attempts = attempts + 1, attempted_at = :tick",
                 "batch_id = :id AND state = 'waiting'",
                 id=batch_id,
+                tick=time.monotonic(),
             )
             return self._file.records("batch_id = :id", id=batch_id)[0] if claimed else None
 
@@ -245,13 +323,7 @@ def is_usable(target: Producer | Session, destination: str) -> bool:
     return False
 
 
-def _poll(submission: Submission) -> Result | None:
-    try:
-        if not submission.done():
-            return None
-        outcome = submission.result(check=False)
-    except Error as error:  # The producer was closed first.
-        return Result("outcome_unknown", str(error))
+def _classify_batch(outcome: SubmissionOutcome) -> Result:
     if isinstance(outcome.refusal, SubmissionRefusal):
         return Result(outcome.refusal.name.lower(), str(outcome))
     codes: dict[int, str] = {
@@ -261,18 +333,12 @@ def _poll(submission: Submission) -> Result | None:
     return Result(codes.get(outcome.result, "outcome_unknown"), str(outcome))
 
 
-def _execute(session: Session, record: Record) -> Result:
-    """Run a command, or recover the outcome of an earlier attempt (Client manual, E-3)."""
+def _classify_command(record: Record, outcome: Outcome | Error) -> Result:
     # A local refusal says nothing about earlier attempts.
     refused = "command_failed" if record.attempts == 1 else "no_answer"
-    try:
-        # A command with an explicit reference never joins an open transaction.
-        execution = session.prepare(str(record.data), reference=record.batch_id)
-        if name_destination(session) != record.destination:
-            return Result("not_sent", "the session has selected another domain")
-        outcome = execution.run(timeout=ATTEMPT_SECONDS, check=False)
-    except InvalidArgumentError as error:
-        return Result(refused, str(error))
+    if isinstance(outcome, Error):
+        is_refusal = isinstance(outcome, InvalidArgumentError)
+        return Result(refused if is_refusal else "no_answer", str(outcome))
     codes: dict[int, str] = {
         Disposition.COMPLETED: "accepted",
         Disposition.FAILED: refused if outcome.origin is None else "command_failed",

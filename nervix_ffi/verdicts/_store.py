@@ -7,7 +7,9 @@ be interrupted with the lock still held.
 
 from __future__ import annotations
 
+import math
 import os
+import random
 import sqlite3
 import threading
 import time
@@ -19,12 +21,14 @@ from dataclasses import dataclass, field, fields
 from queue import Empty, SimpleQueue
 from typing import IO, Any, TypeVar
 
-from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._platform import make_private, register_at_fork, try_lock
-from nervix_ffi.errors import ClosedError, Error
+from nervix_ffi._util import make_private, register_at_fork, try_lock
+from nervix_ffi.errors import ClosedError, Error, InvalidArgumentError
 
 #: How often to check for changes that send no notification, such as those of other processes.
 POLL_SECONDS = 0.25
+
+#: How long to wait for another process to unlock the file.
+_BUSY_SECONDS = 30
 
 _VERSION = 1
 
@@ -41,7 +45,7 @@ CREATE TABLE writes (
     expires_at REAL,
     state TEXT NOT NULL DEFAULT 'waiting',
     attempts INTEGER NOT NULL DEFAULT 0,
-    attempted_at REAL NOT NULL DEFAULT 0,
+    attempted_at REAL NOT NULL DEFAULT 0, -- on the monotonic clock of the owning process
     doubt INTEGER NOT NULL DEFAULT 0, -- whether an earlier attempt may have been accepted
     code TEXT NOT NULL DEFAULT '',
     reason TEXT NOT NULL DEFAULT '',
@@ -102,6 +106,19 @@ class Record:
 _RECORD_COLUMNS = ", ".join(column.name for column in fields(Record))
 
 
+class Countdown:
+    """The time that is left of a timeout in seconds. None never expires."""
+
+    def __init__(self, timeout: float | None) -> None:
+        if timeout is not None and not timeout >= 0:
+            raise InvalidArgumentError(f"timeout must be 0 or more seconds, or None; got {timeout}")
+        self._end = math.inf if timeout is None else time.monotonic() + timeout
+
+    def remaining(self) -> float:
+        """Return the seconds left."""
+        return max(0.0, self._end - time.monotonic())
+
+
 class JournalFile:
     """An open journal. In SQL, ``:process`` is this process and ``:now`` is the current time."""
 
@@ -112,6 +129,8 @@ class JournalFile:
         self.closed = False
         #: Incremented by every ``wake``.
         self.changes = 0
+        #: Called by every ``wake``.
+        self.on_change: Callable[[], object] = lambda: None
         self._mutex = threading.RLock()
         self._waiters: set[SimpleQueue[None]] = set()
         self._db: sqlite3.Connection | None = None
@@ -134,12 +153,26 @@ class JournalFile:
         for suffix in ("", "-wal", "-shm"):
             with suppress(FileNotFoundError):
                 make_private(self.path + suffix)
-        self._execute("PRAGMA journal_mode = WAL")
+        self._enable_wal()
         # The kernel releases this lock however the process exits.
         self._lock_file = _create_private(self._lock_path(self.process))
         if not try_lock(self._lock_file):
             raise JournalError(f"cannot lock {self._lock_file.name}")
         self._write("INSERT INTO processes VALUES (:process)")
+
+    def _enable_wal(self) -> None:
+        # SQLite does not wait for this statement's lock, which other processes may hold too.
+        countdown = Countdown(_BUSY_SECONDS)
+        while True:
+            try:
+                self._execute("PRAGMA journal_mode = WAL")
+                return
+            except JournalError as error:
+                # Python 3.10 reports no error code.
+                is_busy = str(error.__cause__) == "database is locked"
+                if not (is_busy and countdown.remaining()):
+                    raise
+            time.sleep(random.uniform(0, 0.01))
 
     def _ensure_schema(self) -> None:
         if not self._execute("SELECT 1 FROM sqlite_master"):
@@ -179,7 +212,10 @@ class JournalFile:
                     )
                 if self._db is None:
                     self._db = sqlite3.connect(
-                        self.path, timeout=30, isolation_level=None, check_same_thread=False
+                        self.path,
+                        timeout=_BUSY_SECONDS,
+                        isolation_level=None,
+                        check_same_thread=False,
                     )
                     self._db.execute("PRAGMA synchronous = FULL")
                 return function(self._db)
@@ -216,20 +252,21 @@ class JournalFile:
     def wake(self) -> None:
         """Make every thread in ``until`` recheck its condition."""
         self.changes += 1
+        self.on_change()
         for waiter in self._waiters.copy():
             waiter.put(None)
 
     def until(self, condition: Callable[[], T], timeout: float | None = None) -> T:
         """Wait up to ``timeout`` seconds for ``condition``, and return its last result."""
-        deadline = Deadline(timeout, None)
+        countdown = Countdown(timeout)
         while True:
             waiter: SimpleQueue[None] = SimpleQueue()
             try:
                 self._waiters.add(waiter)
-                if (result := condition()) or deadline.expired:
+                if (result := condition()) or not countdown.remaining():
                     return result
                 with suppress(Empty):
-                    waiter.get(timeout=min(deadline.remaining(), POLL_SECONDS))
+                    waiter.get(timeout=min(countdown.remaining(), POLL_SECONDS))
             finally:
                 self._waiters.discard(waiter)
 

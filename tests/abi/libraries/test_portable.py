@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import importlib
 import pickle
 import signal
 import threading
@@ -291,6 +292,17 @@ def test_producer_past_credit_from_threads(session: Any) -> None:
         outcomes = list(pool.map(till.send, [ROWS] * 40))
         assert all(outcome.completed for outcome in outcomes)
         assert all(submission.result().completed for submission in submissions)
+
+
+def test_journal(nervix: Any, session: Any, tmp_path: Path) -> None:
+    verdicts = importlib.import_module("nervix_ffi.verdicts")
+    till = session.open_producer("till", credit_batches=2)
+    with verdicts.WriteJournal(tmp_path / "journal") as journal:
+        for write in [journal.submit(till, ROWS) for _ in range(5)]:
+            write.wait(timeout=TIMEOUT_S)
+        bundled = nervix.library().bundled
+        with nullcontext() if bundled else pytest.raises(nervix.errors.UnsupportedError):
+            journal.execute(session, "CREATE SCHEMA mine (n I64);").wait(timeout=TIMEOUT_S)
 
 
 def test_invalid_batch_is_not_sent(nervix: Any, session: Any) -> None:

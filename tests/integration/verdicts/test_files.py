@@ -12,7 +12,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined
+from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined, _store
 from tests.integration.verdicts.helpers import rejection, resume, suspend, wait_until
 from tests.support import TIMEOUT_S, full_disk, wait
 from tests.support.endpoints import override_reply, rows
@@ -78,6 +78,22 @@ def test_foreign_database_is_refused(path: Path) -> None:
     with pytest.raises(JournalError, match=path.name) as caught:
         WriteJournal(path)
     assert caught.value.__cause__ is None
+
+
+def test_opening_waits_for_the_lock_that_enables_wal(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another process writes just after this one has created the schema."""
+    other = sqlite3.connect(":memory:")
+
+    def lock(_: str) -> None:
+        if not other.in_transaction:
+            other.execute("ATTACH ? AS journal", [str(path)])
+            other.execute("BEGIN IMMEDIATE")
+
+    monkeypatch.setattr(_store, "make_private", lock)
+    monkeypatch.setattr(_store.random, "uniform", lambda *_: other.close() or 0)
+    WriteJournal(path).close()
 
 
 def test_closed_journal_raises(path: Path) -> None:

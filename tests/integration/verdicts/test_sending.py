@@ -6,6 +6,8 @@ import asyncio
 import itertools
 import os
 import sys
+import threading
+import time
 from functools import partial
 from pathlib import Path
 from types import FrameType
@@ -20,7 +22,7 @@ from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
 from tests.integration.verdicts.helpers import rejection, resume, suspend, wait_until
 from tests.support import DOMAIN, TIMEOUT_S, connect, wait
-from tests.support.endpoints import override_reply, rows
+from tests.support.endpoints import GRAPH, override_reply, producer, rows
 
 
 def test_new_batches_do_not_overtake_queued_ones(
@@ -56,6 +58,64 @@ def test_reopening_producer_survives_a_restart(
     write = journal.submit(producer, rows(1))
     session.execute("START;")
     write.wait(timeout=TIMEOUT_S)
+
+
+def test_no_destination_delays_another(node: LoopbackNode, path: Path) -> None:
+    handling = threading.Event()
+    handled = threading.Event()
+    with connect(node) as slow, connect(node) as session, connect(node, domain="other") as other:
+        session.execute("CREATE UNPACED DOMAIN other;")
+        quick = producer(session)
+        held = session.open_producer("gated", credit_batches=1)
+        threads = set(threading.enumerate())
+        with WriteJournal(path) as journal:
+            assert len(set(threading.enumerate()) - threads) == 2
+            journal.add_compensation("", lambda _: (handling.set(), handled.wait(TIMEOUT_S)))
+            journal.execute(other, "DROP RELAY missing;")
+            assert handling.wait(TIMEOUT_S)
+            node.control("delay", kind="CommandRequest", when="after", count=1)
+            command = journal.execute(slow, "CREATE SCHEMA slow (i I64);", timeout=0)
+            wait(node, held=1)
+            waiting = [journal.submit(held, rows(number), timeout=0) for number in range(2)]
+
+            journal.submit(quick, rows(3)).wait(timeout=TIMEOUT_S)
+            journal.execute(other, "CREATE SCHEMA fast (i I64);").wait(timeout=TIMEOUT_S)
+            # Its first attempt still runs, so the others did not wait for it to end.
+            assert (command.record.state, command.record.attempts) == ("sent", 1)
+            assert [write.record.attempts for write in waiting] == [1, 0]
+            node.control("release")
+            handled.set()
+            command.wait(timeout=TIMEOUT_S)
+            journal.close(timeout=0)
+
+
+def test_stopped_domain_delays_no_other(
+    node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    session.run_script(GRAPH.replace(DOMAIN, "other"))
+    producers = [
+        session.open_producer("quick", domain=name, reopen=True) for name in (DOMAIN, "other")
+    ]
+    for each in producers:
+        session.execute("STOP;", domain=each.domain)
+    wait_until(lambda: all(each.state is not EndpointState.ACTIVE for each in producers))
+    first, second = (journal.submit(each, rows(1)) for each in producers)
+    session.execute("START;", domain="other")
+    second.wait(timeout=TIMEOUT_S / 2)
+    assert first.record.state == "waiting"
+
+
+def test_retry_ignores_the_wall_clock(
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    override_reply(node, "SubmitBatchRequest", "Interrupted")
+    write = journal.submit(quick, rows(1), idempotent=True)
+    monkeypatch.setattr(time, "time", lambda: 1e9)
+    write.wait(timeout=TIMEOUT_S)
+    assert write.record.attempts == 2
 
 
 def test_interrupt_at_any_call_leaves_no_write_behind(
