@@ -155,9 +155,8 @@ class _BlockingCall(Call):
                 if is_long and not has_expired and self._deadline.remaining() == 0:
                     has_expired = True
                     nx_cancel_trigger(self.token)
-                self.waker.sleep(
-                    self._deadline.remaining() if is_long and not has_expired else math.inf
-                )
+                is_timed = is_long and not has_expired
+                self.waker.sleep(self._deadline.remaining() if is_timed else math.inf)
         except BaseException:
             # Let the call return first, so that the caller can keep a result that just arrived.
             if not self._claim.acquire(blocking=False):

@@ -10,6 +10,7 @@ from contextvars import Context, ContextVar, copy_context
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
+from nervix_ffi._callbacks import check_finished
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -20,7 +21,6 @@ from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.submission import read_submission_outcome
 from nervix_ffi._results.writer import FailedRows, WriterStats
 from nervix_ffi._runtime import shutdown
-from nervix_ffi._runtime.concurrency import check_finished
 from nervix_ffi._runtime.wait import wait
 from nervix_ffi.errors import Error
 

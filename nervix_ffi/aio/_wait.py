@@ -177,46 +177,34 @@ def follow_log(handle: Handle) -> None:
     dispatcher.waker.wake(key)
 
 
-class Watch:
-    """A call that waits without a task. See ``watch``."""
-
-    def __init__(self, on_done: Callable[[Error | None], object]) -> None:
-        self._dispatcher = _running_dispatcher()
-        self._call = Call(self._dispatcher.waker, next(self._dispatcher.keys))
-        self._on_done = on_done
-
-    def cancel(self) -> None:
-        """Cancel the call, without running the callback. Call it on the loop or after its end."""
-        self._dispatcher.callbacks.pop(self._call.key, None)
-        self._call.end()
-
-    def _resume(self) -> None:
-        if self._call.key not in self._dispatcher.callbacks:
-            return
-        failure = None
-        try:
-            if not self._call.poll():
-                if self._call.remaining() == 0:  # The handle was closed before the call joined it.
-                    self._call.wake()
-                return
-        except Error as error:
-            failure = error
-        self.cancel()
-        self._on_done(failure)
-
-
 def watch(
     handle: Handle,
     function: Callable[..., CData],
     *arguments: object,
     on_done: Callable[[Error | None], object],
-) -> Watch:
+) -> None:
     """Make a call without a task. ``on_done`` runs later on the loop, in the caller's context."""
-    pending = Watch(on_done)
-    pending._call.start(handle, function, NO_DEADLINE, arguments)
-    pending._dispatcher.on_wake(pending._call.key, pending._resume, copy_context())
-    pending._call.wake()
-    return pending
+    dispatcher = _running_dispatcher()
+    call = Call(dispatcher.waker, next(dispatcher.keys))
+    call.start(handle, function, NO_DEADLINE, arguments)
+
+    def resume() -> None:
+        if call.key not in dispatcher.callbacks:  # It was woken twice.
+            return
+        failure = None
+        try:
+            if not call.poll():
+                if call.remaining() == 0:  # The handle was closed before the call joined it.
+                    call.wake()
+                return
+        except Error as error:
+            failure = error
+        del dispatcher.callbacks[call.key]
+        call.end()
+        on_done(failure)
+
+    dispatcher.on_wake(call.key, resume, copy_context())
+    call.wake()
 
 
 class Opening(Coroutine[Any, Any, T]):
