@@ -127,34 +127,39 @@ class Waker:
         A signal by itself ends no wait on Windows, nor anywhere if another thread receives it.
         """
         readable, writable = self.descriptors()
+        # Signal handlers run after call instructions, but not while an iterator is consumed. So
+        # neither step can be separated from its bookkeeping.
+        install = map(signal.set_wakeup_fd, [writable])
+        restore = map(signal.set_wakeup_fd, self._replaced)
         try:
             _polled.add(self)
             with suppress(ValueError):  # Only the main interpreter handles signals.
-                # One statement, within which no signal handler can run and lose the old value.
-                self._replaced.extend(map(signal.set_wakeup_fd, [writable]))
+                self._replaced += install
             self._poll(seconds)
         finally:
-            if self._replaced:
-                _restore_wakeup_fd(self._replaced[0], readable, writable)
+            try:
+                for current in [*restore]:
+                    if current != writable:  # A signal handler has chosen another one.
+                        signal.set_wakeup_fd(current)
+            except (OSError, ValueError):  # The previous one has been closed.
+                signal.set_wakeup_fd(-1)
+            else:
+                if self._replaced:
+                    _forward_signals(readable, self._replaced[-1])
+            finally:
                 self._replaced.clear()
-            _polled.discard(self)
+                _polled.discard(self)
 
 
 def _milliseconds(seconds: float) -> int:
     return math.ceil(min(seconds, MAX_SLEEP_S) * 1000)
 
 
-def _restore_wakeup_fd(previous: int, readable: int, writable: int) -> None:
-    try:
-        if (current := signal.set_wakeup_fd(previous)) != writable:
-            signal.set_wakeup_fd(current)  # A signal handler has chosen another one.
-    except (OSError, ValueError):  # It has been closed.
-        signal.set_wakeup_fd(-1)
-        return
-    if previous != -1 and os.name == "posix":
-        # Event loops learn from these bytes which signals arrived. The core writes zeros.
+def _forward_signals(source: int, target: int) -> None:
+    """Pass on the bytes from which event loops learn their signals. The core writes zeros."""
+    if target != -1 and os.name == "posix":
         with suppress(OSError):
-            os.write(previous, os.read(readable, 256).replace(b"\0", b""))
+            os.write(target, os.read(source, 256).replace(b"\0", b""))
 
 
 #: The wakers whose sockets are being polled. This also keeps a signal wake-up descriptor open.

@@ -390,7 +390,7 @@ class WriteJournal:
         try:
             self._file.add(batch_id=write.batch_id, **columns)
         except Error:
-            del self._sender.unsent[write.batch_id]
+            self._sender.unsent.pop(write.batch_id, None)
             raise
 
     def _can_send(self, target: Producer | Session, destination: str) -> bool:

@@ -164,7 +164,11 @@ class Sender:
         for execution in self._commands:
             self._selector.remove(execution)
         for batches in self._batches.values():
+            self._selector.remove(batches)
             batches.close(0)
+        # An unclosed producer would keep its connection until the journal is garbage collected.
+        for holder in (self._commands, self._batches, self.targets, self.unsent):
+            holder.clear()
 
     def _maintain_producers(self) -> None:
         """Let go of replaced producers, and reopen those with ``reopen=True`` in the background."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import itertools
 import logging
 import signal
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -183,6 +185,31 @@ def test_signal_handler_can_wait_during_a_wait(node: LoopbackNode) -> None:
     finally:
         signal.signal(signal.SIGINT, previous)
     assert signal.set_wakeup_fd(-1) == -1
+
+
+@pytest.mark.unix
+def test_interrupted_sleep_restores_the_signal_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(_: object, event: str, __: object) -> None:
+        if event in ("call", "c_return") and next(countdown) == 0:
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(waker, "SIGNAL_DELAY_S", 0)
+    sleeper = waker.Waker()
+    loop_waker = waker.Waker()
+    _, descriptor = loop_waker.descriptors()
+    for point in itertools.count():
+        countdown = itertools.count(point, -1)
+        signal.set_wakeup_fd(descriptor)
+        try:
+            sys.setprofile(interrupt)
+            sleeper.sleep(0.001)
+            break
+        except KeyboardInterrupt:
+            continue
+        finally:
+            sys.setprofile(None)
+            assert signal.set_wakeup_fd(-1) == descriptor
+    assert point > 20
 
 
 def test_calls_reuse_their_token(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> None:
