@@ -46,6 +46,9 @@ STRESS_TESTS = {
     "ray": StressTest(
         "Ray writes on three local Ray nodes, while workers, nodes and servers fail",
         f"{TESTS} tests/scale/faults.py",
+    "interruptions": StressTest(
+        "Ctrl-C at every possible point of every public method",
+        f"{TESTS} -n auto tests/faults/test_interruptions.py",
     ),
     "memory": StressTest(
         "memory after a million events and rows",
@@ -89,7 +92,7 @@ def run(name: str, seed: int) -> bool:
 
 def main() -> int:
     """Run the selected stress tests and report failures."""
-    listed = "\n".join(f"  {name:12}{search.about}" for name, search in STRESS_TESTS.items())
+    listed = "\n".join(f"  {name:15}{search.about}" for name, search in STRESS_TESTS.items())
     parser = argparse.ArgumentParser(
         description=__doc__,
         epilog=f"searches:\n{listed}",

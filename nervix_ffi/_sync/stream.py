@@ -99,7 +99,8 @@ class Stream(Uncopyable, Generic[Item]):
         raise NotImplementedError
 
     def __iter__(self) -> Iterator[Item]:
-        return CallIterator(partial(self._wait, Deadline(None, None)))
+        # Not a partial: CPython runs signal handlers after calling one, which loses its result.
+        return CallIterator(lambda: self._wait(Deadline(None, None)))
 
     def next(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> Item:
         """Wait for the next event or delivery.

@@ -100,7 +100,8 @@ class Stream(Uncopyable, Generic[Item]):
         raise NotImplementedError
 
     def __aiter__(self) -> AsyncIterator[Item]:
-        return CallIterator(partial(self._wait, Deadline(None, None)))
+        # Not a partial: CPython runs signal handlers after calling one, which loses its result.
+        return CallIterator(lambda: self._wait(Deadline(None, None)))
 
     async def next(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None

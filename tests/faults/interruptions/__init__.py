@@ -1,0 +1,1 @@
+"""Interrupt every public method at each point where CPython can run a signal handler."""
