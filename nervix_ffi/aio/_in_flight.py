@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Generic, TypeVar
@@ -15,6 +16,7 @@ from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission
 from nervix_ffi._runtime import shutdown
 from nervix_ffi._runtime.ledger import Group
+from nervix_ffi.aio._stream import call_atomically
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 
 if TYPE_CHECKING:
@@ -54,10 +56,12 @@ class InFlight(Uncopyable, Generic[Tag]):
         #: The key of a batch that was returned, so that the core can forget it.
         self._taken = 0
         self._closed = False
-        self._finalizer = shutdown.track(self, self._group)
+        #: Batches that an interrupted call had taken.
+        self._missed: deque[tuple[Tag, SubmissionOutcome]] = deque()
+        shutdown.track(self, self._group)
 
     def __len__(self) -> int:
-        return len(self._tags)
+        return len(self._tags) + len(self._missed)
 
     def __repr__(self) -> str:
         return f"<InFlight: {len(self)} batches of {self.producer!r}>"
@@ -142,7 +146,7 @@ class InFlight(Uncopyable, Generic[Tag]):
             Their tags and outcomes, in the order in which they finished.
         """
         self.producer._deliver()
-        return list(iter(self._take, None))
+        return self._take_all()
 
     async def close(
         self, timeout: float | None = None, *, cancel: CancelToken | None = None
@@ -164,18 +168,35 @@ class InFlight(Uncopyable, Generic[Tag]):
                 await self.producer._wait(submission, lib.nxx_submission_wait, deadline, TOKEN)
         self._closed = True
         check(lib.nxx_group_close(self._group.pointer))
-        rest = list(iter(self._take, None))
-        self._finalizer.detach()
-        return rest
+        return self._take_all()
+
+    def _take_all(self) -> list[tuple[Tag, SubmissionOutcome]]:
+        taken = []
+        try:
+            while (finished := self._take()) is not None:
+                taken.append(finished)
+        except BaseException:
+            self._missed.extendleft(reversed(taken))
+            raise
+        return taken
 
     def _take(self) -> tuple[Tag, SubmissionOutcome] | None:
         """Take the first finished batch. The core keeps it until a later call names its key."""
+        if self._missed:
+            try:
+                return call_atomically(self._missed.popleft)
+            except IndexError:  # Another thread came first.
+                pass
         submissions = self._group.submissions
         while key := lib.nxx_group_next(self._group.pointer, self._taken):
             submission = submissions.get(key)
             outcome = None if submission is None else read_submission(submission)
-            box = self._tags.pop(key, None)
-            submissions.pop(key, None)
+            box = call_atomically(self._tags.pop, key, None)
+            # Nothing is called from here on, so Ctrl-C cannot lose the tag (B-14).
+            try:  # noqa: SIM105
+                del submissions[key]
+            except KeyError:
+                pass
             self._taken = key
             if box is not None and outcome is not None:
                 return box[0], outcome

@@ -32,6 +32,7 @@ class Row(NamedTuple):
 def first(items: Iterable[Any]) -> Any:
     for item in items:
         return item
+    return None
 
 
 def block(manager: Any) -> None:
