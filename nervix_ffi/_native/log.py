@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import check, read_text
-from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.owner import Owner, call_atomically
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._text import one_line
 
@@ -70,17 +70,18 @@ class Log:
         self.waiters = Waiters()
         #: Records that were taken but not logged, because a handler raised.
         self._unlogged: list[_Record] = []
+        #: Records that an interrupted call had taken but not yet parsed.
+        self._missed: list[Owner] = []
         weakref.finalize(self, _log_rest, session, self._unlogged)
 
     def read(self) -> None:
         """Log the new records, and keep the notices among them."""
-        if not (lib.nxx_session_has_records(self._session) or self._unlogged):
-            return
-        records = _take_records(self._session)
-        try:
-            self._keep([_read_notice(record) for record in records if record["notice"]])
-        finally:
-            _log_records(records, self._unlogged)
+        while self._missed:
+            self._receive()
+        if lib.nxx_session_has_records(self._session):
+            self._receive()
+        if self._unlogged:
+            _log_records([], self._unlogged)
 
     def watch(self, token: CData) -> bool:
         """Read, then make the next record wake a token. Return False if one has arrived already."""
@@ -88,10 +89,26 @@ class Log:
         check(lib.nxx_session_wait_for_records(self._session, token))
         return lib.nxx_cancel_is_pending(token)
 
-    def _keep(self, notices: list[Notice]) -> None:
+    def _receive(self) -> None:
+        """Queue a set of records for logging, and their notices for reading."""
+        text = Owner("nxx_text", lib.nxx_text_free)
+        try:
+            with suppress(IndexError):
+                text = call_atomically(self._missed.pop, 0)
+            if not text and not lib.nxx_session_records(self._session, text.address):
+                return
+            records = json.loads(read_text(text))
+            notices = [_read_notice(record) for record in records if record["notice"]]
+            dropped = max(0, len(self.notices) + len(notices) - MAX_NOTICES)
+        except BaseException:
+            if text:
+                self._missed.append(text)
+            raise
+        # No call separates these lines, so Ctrl-C cannot either.
+        self._unlogged += records
+        self.notices += notices
+        self.notices_dropped += dropped
         if notices:
-            self.notices_dropped += max(0, len(self.notices) + len(notices) - MAX_NOTICES)
-            self.notices.extend(notices)
             self.waiters.wake()
 
 

@@ -13,11 +13,11 @@ from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs, check
+from nervix_ffi._native.owner import call_atomically
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission
 from nervix_ffi._runtime import shutdown
 from nervix_ffi._runtime.ledger import Group
-from nervix_ffi._sync.stream import call_atomically
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 
 if TYPE_CHECKING:

@@ -7,12 +7,11 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import starmap
 from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
 
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.owner import Owner, Release
+from nervix_ffi._native.owner import Owner, Release, call_atomically
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._runtime.wait import wait
 from nervix_ffi.errors import ClosedError
@@ -21,15 +20,6 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 Item = TypeVar("Item")
-
-
-def call_atomically(function: Callable[..., Item], *arguments: object) -> Item:
-    """Call a C function that removes something, so that Ctrl-C cannot discard its result.
-
-    CPython runs signal handlers after a call instruction, but not after unpacking.
-    """
-    [result] = starmap(function, [arguments])
-    return result
 
 
 class Source(Generic[Item]):

@@ -18,7 +18,7 @@ from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, encode
-from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.owner import Owner, call_atomically
 from nervix_ffi._native.row_iterator import DecodedRows, iterate_rows
 from nervix_ffi._results.events import (
     Event,
@@ -28,7 +28,7 @@ from nervix_ffi._results.events import (
     read_event,
 )
 from nervix_ffi._runtime.concurrency import to_thread
-from nervix_ffi._sync.stream import Stream, bind_wait, call_atomically
+from nervix_ffi._sync.stream import Stream, bind_wait
 from nervix_ffi._text import printable_name
 from nervix_ffi.errors import (
     ClosedError,

@@ -21,7 +21,7 @@ from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
-from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.owner import Owner, call_atomically
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
@@ -269,7 +269,14 @@ class Session(Uncopyable):
 
     def notices(self) -> list[Notice]:
         """Take the unread server notices without waiting. The latest 1,000 are kept."""
-        return list(iter(self._pop_notice, None))
+        taken: list[Notice] = []
+        try:
+            while (notice := self._pop_notice()) is not None:
+                taken.append(notice)
+        except BaseException:
+            self._notices.extendleft(reversed(taken))
+            raise
+        return taken
 
     async def next_notice(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -299,9 +306,10 @@ class Session(Uncopyable):
         require("nxx_session_records", "reading notices")
         if not self._notices:
             self._handle.read_log()
-        with suppress(IndexError):
-            return self._notices.popleft()
-        return None
+        try:
+            return call_atomically(self._notices.popleft)
+        except IndexError:
+            return None
 
     def _status(self) -> dict[str, Any]:
         require("nxx_session_status", "the connection status")

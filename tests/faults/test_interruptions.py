@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from enum import Enum
 from functools import cached_property
+from itertools import chain
 from types import ModuleType
 
 import pytest
@@ -33,7 +34,8 @@ GROUPS = {
     "consumers": ["Consumer", "Delivery"],
     "producers": ["Producer", "Submission", "InFlight", "Writer", "Receipt"],
 }
-GROUPS["others"] = [name for name in CASES if not name.startswith(tuple(sum(GROUPS.values(), [])))]
+_GROUPED = tuple(chain(*GROUPS.values()))
+GROUPS["others"] = [name for name in CASES if not name.startswith(_GROUPED)]
 
 
 def public_members(cls: type) -> set[str]:

@@ -22,7 +22,7 @@ from tests.faults.interruptions.interrupter import Interrupter
 from tests.faults.interruptions.world import GRAPH, Witness, World
 
 #: A run that takes this long is stuck. The process then prints its stacks and exits.
-STUCK_S = 120
+STUCK_S = 60
 
 #: Python 3.10 also looks for signals whenever a function has returned.
 RETURNS_ARE_INTERRUPTIBLE = sys.version_info < (3, 11)

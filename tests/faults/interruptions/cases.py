@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pyarrow
 
 import nervix_ffi
-from tests.faults.interruptions.world import World
+from tests.faults.interruptions.world import TIMEOUT_S, World
 from tests.support import DOMAIN
 from tests.support.endpoints import FIELDS
 
@@ -76,8 +76,8 @@ CASES: dict[str, Case] = {
     "Session.list_names": lambda w: w.session.list_names(),
     "Session.next_clock_event": lambda w: expiring(w.session_with_clock.next_clock_event),
     "Session.next_event": lambda w: w.session_with_events.next_event(),
-    "Session.next_notice": lambda w: w.notice.next_notice(),
-    "Session.notices": lambda w: w.notice.notices(),
+    "Session.next_notice": lambda w: w.session_with_notices.next_notice(timeout=TIMEOUT_S),
+    "Session.notices": lambda w: w.session_with_notices.notices(),
     "Session.open_consumer": lambda w: w.session.open_consumer("out"),
     "Session.open_producer": lambda w: w.session.open_producer("quick"),
     "Session.plan": lambda w: block(w.session.plan(w.create())),

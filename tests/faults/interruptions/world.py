@@ -126,6 +126,11 @@ class World:
         self.results.clear()
         gc.collect()
 
+    def _flat_results(self) -> list[Any]:
+        """Return the items that the case took, one or a list at a time."""
+        lists = [result if isinstance(result, list) else [result] for result in self.results]
+        return [item for items in lists for item in items if item is not None]
+
     def _check_reads(self, read: Callable[..., Any], expected: list[int]) -> None:
         """Assert that the runs of the case and further reads return each row once, in order."""
         received = [number for result in self.results for number in ids_of(result)]
@@ -171,11 +176,16 @@ class World:
         with self.session.plan(self.create()) as plan:
             yield plan
 
-    def _make_notice(self) -> Iterator[Session]:
+    def _make_session_with_notices(self) -> Iterator[Session]:
         session = self.session
-        for _ in range(2):
-            self.node.control("notice", level="Warning", message="disk is full")
+        expected = ["first", "second", "third"]
+        for message in expected:
+            self.node.control("notice", level="Warning", message=message)
         yield session
+        messages = [notice.message for notice in self._flat_results()]
+        while messages[-1:] != expected[-1:] and not self.may_lose_result:
+            messages.append(session.next_notice(timeout=TIMEOUT_S).message)
+        assert messages == expected or self.may_lose_result, f"read {messages}"
 
     def _make_subscription(self) -> Iterator[Any]:
         with self.session.subscribe("readings") as subscription:
@@ -203,7 +213,7 @@ class World:
     def _make_event(self) -> Iterator[Any]:
         with self.session.subscribe("sites") as sites:
             row = {"id": 1, "site": "north", "secret": "x"}
-            self.node.control("publish", domain=DOMAIN, relay="sites", rows=[row])
+            self.node.publish("sites", [row], domain=DOMAIN)
             event = sites.next(timeout=TIMEOUT_S)
         yield event
         assert (ids_of(event), event.to_arrow().num_rows) == ([1], 1)
@@ -259,9 +269,7 @@ class World:
         self.producer.flush()
         yield flight
         self.results.append(flight.close(TIMEOUT_S))
-        lists = [result if isinstance(result, list) else [result] for result in self.results]
-        pairs = [pair for pairs in lists for pair in pairs if isinstance(pair, tuple)]
-        tags = sorted(tag for tag, _ in pairs if tag is not None)
+        tags = sorted(tag for tag, _ in self._flat_results() if tag is not None)
         assert self.may_lose_result or tags == [0, 1, 2], f"returned the tags {tags}"
 
     def _make_writer(self) -> Iterator[Any]:
