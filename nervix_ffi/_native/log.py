@@ -11,9 +11,10 @@ from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import check, read_text
-from nervix_ffi._native.owner import Owner, call_atomically
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._text import one_line
 
@@ -71,8 +72,9 @@ class Log:
         #: Records that were taken but not logged, because a handler raised.
         self._unlogged: list[_Record] = []
         #: Records that an interrupted call had taken but not yet parsed.
-        self._missed: list[Owner] = []
-        weakref.finalize(self, _log_rest, session, self._unlogged)
+        self._missed: deque[Owner] = deque()
+        # A finalizer that Ctrl-C interrupts keeps its arguments, so they must not own the session.
+        weakref.finalize(self, _log_rest, weakref.ref(session), self._unlogged)
 
     def read(self) -> None:
         """Log the new records, and keep the notices among them."""
@@ -91,10 +93,8 @@ class Log:
 
     def _receive(self) -> None:
         """Queue a set of records for logging, and their notices for reading."""
-        text = Owner("nxx_text", lib.nxx_text_free)
+        text = take_first(self._missed) or Owner("nxx_text", lib.nxx_text_free)
         try:
-            with suppress(IndexError):
-                text = call_atomically(self._missed.pop, 0)
             if not text and not lib.nxx_session_records(self._session, text.address):
                 return
             records = json.loads(read_text(text))
@@ -145,8 +145,9 @@ def _log_records(records: list[_Record], unlogged: list[_Record]) -> None:
         unlogged.extend(queue)
 
 
-def _log_rest(session: CData, unlogged: list[_Record]) -> None:
-    _log_records(_take_records(session), unlogged)
+def _log_rest(session: weakref.ref[CData], unlogged: list[_Record]) -> None:
+    pointer = session()
+    _log_records([] if pointer is None else _take_records(pointer), unlogged)
 
 
 def _log_at(unix_millis: int, level: int, message: str, extra: dict[str, int] | None) -> None:

@@ -23,15 +23,12 @@ from __future__ import annotations
 
 import ctypes
 from collections.abc import Callable
-from itertools import starmap
-from typing import TYPE_CHECKING, TypeVar, final
+from typing import TYPE_CHECKING, final
 
 from nervix_ffi._native.library import compiled, ffi
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
-
-T = TypeVar("T")
 
 #: A native destructor. It must not refer to the owner, because that cycle is never collected.
 Release = Callable[["CData"], object]
@@ -86,12 +83,3 @@ def adopt(pointer: CData, release: Release) -> CData:
 def borrow(data: CData, length: int, pointer: CData) -> memoryview:
     """Return a read-only view of memory inside the object at ``pointer``, which it keeps alive."""
     return _view(address_of(data), length, pointer) if length else memoryview(b"")
-
-
-def call_atomically(function: Callable[..., T], *arguments: object) -> T:
-    """Call a C function that removes something, so that Ctrl-C cannot discard its result.
-
-    CPython runs signal handlers after a call instruction, but not after unpacking.
-    """
-    [result] = starmap(function, [arguments])
-    return result

@@ -9,11 +9,11 @@ from itertools import count
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
+from nervix_ffi._native.atomic import call_atomically, take_all, take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs, check
-from nervix_ffi._native.owner import call_atomically
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission
 from nervix_ffi._runtime import shutdown
@@ -147,7 +147,7 @@ class InFlight(Uncopyable, Generic[Tag]):
             Their tags and outcomes, in the order in which they finished.
         """
         self.producer._deliver()
-        return self._take_all()
+        return take_all(self._take, self._missed)
 
     def close(
         self, timeout: float | None = None, *, cancel: CancelToken | None = None
@@ -169,25 +169,12 @@ class InFlight(Uncopyable, Generic[Tag]):
                 self.producer._wait(submission, lib.nxx_submission_wait, deadline, TOKEN)
         self._closed = True
         check(lib.nxx_group_close(self._group.pointer))
-        return self._take_all()
-
-    def _take_all(self) -> list[tuple[Tag, SubmissionOutcome]]:
-        taken = []
-        try:
-            while (finished := self._take()) is not None:
-                taken.append(finished)
-        except BaseException:
-            self._missed.extendleft(reversed(taken))
-            raise
-        return taken
+        return take_all(self._take, self._missed)
 
     def _take(self) -> tuple[Tag, SubmissionOutcome] | None:
         """Take the first finished batch. The core keeps it until a later call names its key."""
-        if self._missed:
-            try:
-                return call_atomically(self._missed.popleft)
-            except IndexError:  # Another thread came first.
-                pass
+        if (missed := take_first(self._missed)) is not None:
+            return missed
         submissions = self._group.submissions
         while key := lib.nxx_group_next(self._group.pointer, self._taken):
             submission = submissions.get(key)

@@ -16,13 +16,14 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._data.schema import SchemaLike
+from nervix_ffi._native.atomic import take_all, take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
-from nervix_ffi._native.owner import Owner, call_atomically
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
@@ -269,14 +270,7 @@ class Session(Uncopyable):
 
     def notices(self) -> list[Notice]:
         """Take the unread server notices without waiting. The latest 1,000 are kept."""
-        taken: list[Notice] = []
-        try:
-            while (notice := self._pop_notice()) is not None:
-                taken.append(notice)
-        except BaseException:
-            self._notices.extendleft(reversed(taken))
-            raise
-        return taken
+        return take_all(self._pop_notice, self._notices)
 
     def next_notice(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -306,10 +300,7 @@ class Session(Uncopyable):
         require("nxx_session_records", "reading notices")
         if not self._notices:
             self._handle.read_log()
-        try:
-            return call_atomically(self._notices.popleft)
-        except IndexError:
-            return None
+        return take_first(self._notices)
 
     def _status(self) -> dict[str, Any]:
         require("nxx_session_status", "the connection status")

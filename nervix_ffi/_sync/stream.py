@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
 
+from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.owner import Owner, Release, call_atomically
+from nervix_ffi._native.owner import Owner, Release
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._runtime.wait import wait
 from nervix_ffi.errors import ClosedError
@@ -42,11 +42,8 @@ class Source(Generic[Item]):
 
         The caller must return the result without calling anything, or it could still be lost.
         """
-        received = self._new_owner()
+        received = take_first(self._missed) or self._new_owner()
         try:
-            if self._missed:
-                with suppress(IndexError):  # Another reader came first.
-                    received = call_atomically(self._missed.popleft)
             if not received:
                 call(deadline, TOKEN, received.address)
             return wrap(received.pointer) if received else None

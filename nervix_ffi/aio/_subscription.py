@@ -14,11 +14,12 @@ from nervix_ffi._data.batch import Batch, arrow_schema
 from nervix_ffi._data.model_reader import model_reader
 from nervix_ffi._data.models import Model
 from nervix_ffi._data.schema import Schema
+from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, encode
-from nervix_ffi._native.owner import Owner, call_atomically
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.row_iterator import AsyncRowIterator, DecodedRows
 from nervix_ffi._results.events import (
     Event,

@@ -46,8 +46,10 @@ def failing_block(manager: Any) -> None:
 
 
 def expiring(call: Callable[..., Any]) -> Any:
-    with suppress(nervix_ffi.DeadlineError):
+    try:
         return call(timeout=0.001)
+    except nervix_ffi.DeadlineError:
+        return None
 
 
 def _table_cases(name: str, attribute: str) -> dict[str, Case]:

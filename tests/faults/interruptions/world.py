@@ -269,7 +269,8 @@ class World:
         self.producer.flush()
         yield flight
         self.results.append(flight.close(TIMEOUT_S))
-        tags = sorted(tag for tag, _ in self._flat_results() if tag is not None)
+        pairs = [result for result in self._flat_results() if isinstance(result, tuple)]
+        tags = sorted(tag for tag, _ in pairs if tag is not None)
         assert self.may_lose_result or tags == [0, 1, 2], f"returned the tags {tags}"
 
     def _make_writer(self) -> Iterator[Any]:
