@@ -46,6 +46,7 @@ STRESS_TESTS = {
     "ray": StressTest(
         "Ray writes on three local Ray nodes, while workers, nodes and servers fail",
         f"{TESTS} tests/scale/faults.py",
+    ),
     "interruptions": StressTest(
         "Ctrl-C at every possible point of every public method",
         f"{TESTS} -n auto tests/faults/test_interruptions.py",

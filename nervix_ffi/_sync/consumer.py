@@ -127,7 +127,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
             DeadlineError instead of ending, because batches may be waiting.
         """
         Deadline(idle_timeout, None)  # Validates it.
-        return CallIterator(partial(self._wait_across_gaps, idle_timeout))
+        return CallIterator(self._wait_across_gaps, idle_timeout)
 
     def run(
         self,

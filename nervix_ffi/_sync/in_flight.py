@@ -3,13 +3,11 @@
 
 from __future__ import annotations
 
-from collections import deque
 from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
-from nervix_ffi._native.atomic import call_atomically, take_all, take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN
 from nervix_ffi._native.library import lib
@@ -57,12 +55,10 @@ class InFlight(Uncopyable, Generic[Tag]):
         #: The key of a batch that was returned, so that the core can forget it.
         self._taken = 0
         self._closed = False
-        #: Batches that an interrupted call had taken.
-        self._missed: deque[tuple[Tag, SubmissionOutcome]] = deque()
-        shutdown.track(self, self._group)
+        self._finalizer = shutdown.track(self, self._group)
 
     def __len__(self) -> int:
-        return len(self._tags) + len(self._missed)
+        return len(self._tags)
 
     def __repr__(self) -> str:
         return f"<InFlight: {len(self)} batches of {self.producer!r}>"
@@ -147,7 +143,7 @@ class InFlight(Uncopyable, Generic[Tag]):
             Their tags and outcomes, in the order in which they finished.
         """
         self.producer._deliver()
-        return take_all(self._take, self._missed)
+        return list(iter(self._take, None))
 
     def close(
         self, timeout: float | None = None, *, cancel: CancelToken | None = None
@@ -169,22 +165,18 @@ class InFlight(Uncopyable, Generic[Tag]):
                 self.producer._wait(submission, lib.nxx_submission_wait, deadline, TOKEN)
         self._closed = True
         check(lib.nxx_group_close(self._group.pointer))
-        return take_all(self._take, self._missed)
+        rest = list(iter(self._take, None))
+        self._finalizer.detach()
+        return rest
 
     def _take(self) -> tuple[Tag, SubmissionOutcome] | None:
         """Take the first finished batch. The core keeps it until a later call names its key."""
-        if (missed := take_first(self._missed)) is not None:
-            return missed
         submissions = self._group.submissions
         while key := lib.nxx_group_next(self._group.pointer, self._taken):
             submission = submissions.get(key)
             outcome = None if submission is None else read_submission(submission)
-            box = call_atomically(self._tags.pop, key, None)
-            # Nothing is called from here on, so Ctrl-C cannot lose the tag (B-14).
-            try:  # noqa: SIM105
-                del submissions[key]
-            except KeyError:
-                pass
+            box = self._tags.pop(key, None)
+            submissions.pop(key, None)
             self._taken = key
             if box is not None and outcome is not None:
                 return box[0], outcome

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
@@ -63,14 +63,16 @@ def bind_wait(
 class CallIterator(Generic[Item]):
     """Calls a function until it returns None. Unlike a generator, it survives an exception."""
 
-    def __init__(self, function: Callable[[], Item | None]) -> None:
+    def __init__(self, function: Callable[[Any], Item | None], argument: object) -> None:
+        # Not a partial: CPython runs signal handlers after calling one, which loses its result.
         self._function = function
+        self._argument = argument
 
     def __iter__(self) -> Iterator[Item]:
         return self
 
     def __next__(self) -> Item:
-        if (item := self._function()) is None:
+        if (item := self._function(self._argument)) is None:
             raise StopIteration
         return item
 
@@ -86,8 +88,7 @@ class Stream(Uncopyable, Generic[Item]):
         raise NotImplementedError
 
     def __iter__(self) -> Iterator[Item]:
-        # Not a partial: CPython runs signal handlers after calling one, which loses its result.
-        return CallIterator(lambda: self._wait(Deadline(None, None)))
+        return CallIterator(self._wait, Deadline(None, None))
 
     def next(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> Item:
         """Wait for the next event or delivery.

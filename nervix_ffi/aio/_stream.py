@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
@@ -64,14 +64,16 @@ def bind_wait(
 class CallIterator(Generic[Item]):
     """Calls a function until it returns None. Unlike a generator, it survives an exception."""
 
-    def __init__(self, function: Callable[[], Awaitable[Item | None]]) -> None:
+    def __init__(self, function: Callable[[Any], Awaitable[Item | None]], argument: object) -> None:
+        # Not a partial: CPython runs signal handlers after calling one, which loses its result.
         self._function = function
+        self._argument = argument
 
     def __aiter__(self) -> AsyncIterator[Item]:
         return self
 
     async def __anext__(self) -> Item:
-        if (item := await self._function()) is None:
+        if (item := await self._function(self._argument)) is None:
             raise StopAsyncIteration
         return item
 
@@ -87,8 +89,7 @@ class Stream(Uncopyable, Generic[Item]):
         raise NotImplementedError
 
     def __aiter__(self) -> AsyncIterator[Item]:
-        # Not a partial: CPython runs signal handlers after calling one, which loses its result.
-        return CallIterator(lambda: self._wait(Deadline(None, None)))
+        return CallIterator(self._wait, Deadline(None, None))
 
     async def next(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None

@@ -29,7 +29,7 @@ SPECIAL_METHODS = {
 
 #: One process for each, so that a crash does not hide the results of the others.
 GROUPS = {
-    "commands": ["Session", "Execution", "Transaction", "Plan", "Statement", "connect"],
+    "commands": ["Session", "Execution", "Selector", "Transaction", "Plan", "Statement", "connect"],
     "subscriptions": ["Subscription", "Clock"],
     "consumers": ["Consumer", "Delivery"],
     "producers": ["Producer", "Submission", "InFlight", "Writer", "Receipt"],

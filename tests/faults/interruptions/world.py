@@ -159,6 +159,19 @@ class World:
         yield execution
         assert execution.run(timeout=TIMEOUT_S).completed
 
+    def _make_idle_selector(self) -> Iterator[Any]:
+        execution = self.execution
+        with nervix_ffi.Selector() as selector:
+            yield selector
+            selector.add(execution)
+            while execution not in selector.wait(timeout=TIMEOUT_S):
+                pass
+            assert selector.outcome(execution).completed
+
+    def _make_selector(self) -> Iterator[Any]:
+        self.idle_selector.add(self.execution)
+        yield self.idle_selector
+
     def _make_new_transaction(self) -> Iterator[Any]:
         transaction = self.session.transaction()
         yield transaction
