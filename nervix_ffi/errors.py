@@ -257,8 +257,8 @@ class IncompletePlanError(TransactionError):
 class BatchFailed(Error):
     """A batch was refused, failed, or has an unknown outcome (guide: "Producers").
 
-    Flushing or closing a producer raises this once for all failures that ``Submission.result`` has
-    not reported.
+    Flushing or closing a producer raises this once for the failures that it waited for, and for
+    earlier ones that were not reported. ``Producer.load`` raises it with ``load_result``.
 
     Attributes:
         outcome: The outcome of the first failed batch.
@@ -298,7 +298,7 @@ class ProcessingFailed(BatchFailed):
 
 
 class OutcomeUnknown(BatchFailed):
-    """The batch may have been processed. Resend it only if its effects are idempotent."""
+    """The batch may have had effects. Resend it only if its effects are idempotent."""
 
 
 class SettlementFailed(Error):

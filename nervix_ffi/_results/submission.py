@@ -56,13 +56,7 @@ class SubmissionOutcome:
         summary = " ".join(
             getattr(code, "name", f"number {code}") for code in codes if code is not None
         )
-        caveat = (
-            " (it may have had effects)"
-            if self.failure
-            else " (it may have been processed)"
-            if self.uncertainty
-            else ""
-        )
+        caveat = " (it may have had effects)" if self.failure or self.uncertainty else ""
         return f"the batch ended {summary}{caveat}" + (
             f": {printable_text(self.message)}" if self.message else ""
         )

@@ -1,7 +1,6 @@
 """The core's account of a producer's batches, shared by the blocking and asyncio APIs.
 
-The core takes every outcome as it arrives and returns its credit (Client manual, B-14). These
-classes hold no state of their own that an interruption could leave inconsistent.
+The core takes every outcome as it arrives and returns its credit (Client manual, B-14).
 """
 
 from __future__ import annotations
@@ -117,11 +116,11 @@ class Group:
         #: The batches whose outcomes were not returned yet, by key.
         self.submissions: dict[int, CData] = {}
 
-    def add(self, key: int, rows: int) -> CData:
+    def new_submission(self, key: int, rows: int) -> CData:
         """Create a submission in the group."""
         submission = _submission_owner()
         check(lib.nxx_group_submission(self.pointer, key, rows, submission.address))
-        return self.submissions.setdefault(key, submission.pointer)
+        return submission.pointer
 
     def submitted(self) -> list[CData]:
         """Return the batches that no longer wait for credit."""

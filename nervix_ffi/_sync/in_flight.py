@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from itertools import count
+from itertools import compress, count, repeat
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
@@ -50,15 +50,16 @@ class InFlight(Uncopyable, Generic[Tag]):
         self.producer = producer
         self._group = Group(producer._ledger)
         self._keys = count(1)
-        #: Whichever caller removes a tag returns its batch. Each is boxed, because it may be None.
-        self._tags: dict[int, tuple[Tag]] = {}
-        #: The key of a batch that was returned, so that the core can forget it.
-        self._taken = 0
+        self._tags: dict[int, Tag] = {}
+        #: The keys of finished batches, in order. Some may have been returned already.
+        self._finished: dict[int, None] = {}
+        #: A key that was copied to ``_finished``, so that the core can forget it.
+        self._copied = 0
         self._closed = False
-        self._finalizer = shutdown.track(self, self._group)
+        shutdown.track(self, self._group)
 
     def __len__(self) -> int:
-        return len(self._tags)
+        return len(self._group.submissions)
 
     def __repr__(self) -> str:
         return f"<InFlight: {len(self)} batches of {self.producer!r}>"
@@ -100,14 +101,15 @@ class InFlight(Uncopyable, Generic[Tag]):
         batch = self.producer._convert(data, cast)
         deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         key = next(self._keys)
-        submission = self._group.add(key, count_batch_rows(self.producer.schema, batch))
+        submission = self._group.new_submission(key, count_batch_rows(self.producer.schema, batch))
         try:
-            self._tags[key] = (tag,)
+            self._tags[key] = tag
+            self._group.submissions[key] = submission
             self.producer._submit(submission, batch, deadline)
         except BaseException:
             if not lib.nxx_submission_identity(submission):
-                self._tags.pop(key, None)
                 self._group.submissions.pop(key, None)
+                self._tags.pop(key, None)
             raise
         if shutdown.started:
             shutdown.finish(self._group)
@@ -130,11 +132,11 @@ class InFlight(Uncopyable, Generic[Tag]):
         """
         deadline = Deadline(timeout, cancel)
         self.producer._deliver()
-        while (finished := self._take()) is None:
+        while not (finished := self._take(every=False)):
             if self._closed:
                 raise ClosedError("the InFlight was closed")
             self.producer._wait(self._group.pointer, lib.nxx_group_wait, deadline, TOKEN)
-        return finished
+        return finished[0]
 
     def poll(self) -> list[tuple[Tag, SubmissionOutcome]]:
         """Take the batches that have finished. Never waits.
@@ -143,7 +145,7 @@ class InFlight(Uncopyable, Generic[Tag]):
             Their tags and outcomes, in the order in which they finished.
         """
         self.producer._deliver()
-        return list(iter(self._take, None))
+        return self._take(every=True)
 
     def close(
         self, timeout: float | None = None, *, cancel: CancelToken | None = None
@@ -165,19 +167,31 @@ class InFlight(Uncopyable, Generic[Tag]):
                 self.producer._wait(submission, lib.nxx_submission_wait, deadline, TOKEN)
         self._closed = True
         check(lib.nxx_group_close(self._group.pointer))
-        rest = list(iter(self._take, None))
-        self._finalizer.detach()
-        return rest
+        return self._take(every=True)
 
-    def _take(self) -> tuple[Tag, SubmissionOutcome] | None:
-        """Take the first finished batch. The core keeps it until a later call names its key."""
+    def _peek(self, *, every: bool) -> list[int]:
+        """Return the keys of all finished batches, or of the first. This can be repeated."""
+        for key in list(self._finished):
+            if key not in self._group.submissions:
+                self._tags.pop(key, None)
+                self._finished.pop(key, None)
+        while every or not self._finished:
+            if not (key := lib.nxx_group_next(self._group.pointer, self._copied)):
+                break
+            self._finished[key] = None
+            self._copied = key
+        return list(self._finished)[: None if every else 1]
+
+    def _take(self, *, every: bool) -> list[tuple[Tag, SubmissionOutcome]]:
+        """Take finished batches. Each goes to the caller that removes its submission."""
         submissions = self._group.submissions
-        while key := lib.nxx_group_next(self._group.pointer, self._taken):
-            submission = submissions.get(key)
-            outcome = None if submission is None else read_submission(submission)
-            box = self._tags.pop(key, None)
-            submissions.pop(key, None)
-            self._taken = key
-            if box is not None and outcome is not None:
-                return box[0], outcome
-        return None
+        while keys := self._peek(every=every):
+            found = {}
+            for key in keys:
+                with suppress(KeyError):  # Another thread has taken it.
+                    if (outcome := read_submission(submissions[key])) is not None:
+                        found[key] = self._tags[key], outcome
+            # Unpacking runs no signal handler, so Ctrl-C cannot discard what it removes.
+            if taken := [*compress(found.values(), map(submissions.pop, found, repeat(None)))]:
+                return taken
+        return []

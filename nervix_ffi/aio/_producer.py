@@ -298,15 +298,14 @@ class Producer(Endpoint):
                 await collect(wait=True)
             record.check_end()
             result = record.result(reader.position)
-            failures = record.failures()
+            if not (check and (failures := record.failures())):
+                return result
+            failure = to_exception(failures[0], count=len(failures))
+            failure.load_result = result
         except BaseException as error:
             await self._interrupt_load(error, record, batches, reader, deadline)
             raise
-        if check and failures:
-            failure = to_exception(failures[0], count=len(failures))
-            failure.load_result = result
-            raise failure
-        return result
+        raise failure
 
     async def validate(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import resource
+import time
 from collections.abc import Callable, Iterator
 
 import pyarrow as pa
@@ -75,3 +76,35 @@ def test_consumer_held_for_a_million_rows(
     compare(
         "growth of a consumer that takes a million rows", test_consumer_memory, unit="B", rounds=1
     )
+
+
+def test_one_delayed_batch(compare: Callable[..., None]) -> None:
+    """The delayed batch holds one of two credits, so the others are sent one at a time."""
+
+    def submit_many(*, delayed: bool) -> float:
+        if delayed:
+            node.control("delay", kind="SubmitBatchRequest", when="after")
+            producer.submit(batch)
+            node.wait(held=1)
+        start = time.perf_counter()
+        for _ in range(1000):
+            producer.submit(batch)
+        seconds = time.perf_counter() - start
+        node.control("clear")
+        producer.flush()
+        return seconds
+
+    with (
+        LoopbackNode(load=COMBINED_GRAPH) as node,
+        connect(node) as session,
+        session.open_producer("quick", credit_batches=2) as producer,
+    ):
+        batch = producer.batch(TABLE[:10], cast=True)
+        compare(
+            "1,000 batches with a credit of two, beside a delayed one",
+            lambda: submit_many(delayed=True),
+            "without it",
+            lambda: submit_many(delayed=False),
+            goal="speed at least 0.5",
+            rounds=7,
+        )

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import pickle
+import re
 import time
 from contextlib import nullcontext, suppress
 from operator import methodcaller
@@ -15,7 +17,7 @@ from nervix_ffi.enums import EndpointState, ReopenReason, Settlement
 from nervix_ffi.errors import ReopenRequiredError
 from tests.support import DOMAIN, TIMEOUT_S, count_requests, node_with, wait
 from tests.support.both_apis import both_apis
-from tests.support.endpoints import GRAPH, execute, ids, override_reply, rows
+from tests.support.endpoints import GRAPH, execute, ids, ingestor, override_reply, rows
 
 SUBMIT, SETTLE = "SubmitBatchRequest", "SettleEmitterBatchRequest"
 TABLES = [pa.Table.from_pylist(rows(first, first + 1)) for first in range(0, 10, 2)]
@@ -319,3 +321,25 @@ async def test_long_load_logs_failures_before_it_ends(node, api, caplog, monkeyp
     ):
         override_reply(node, "SubmitBatchRequest", "Draining")
         assert (await producer.load(source(), ordered=True, check=False)).rows == 2
+
+
+@pytest.mark.parametrize("call", ["send", "flush", "close"])
+@both_apis
+async def test_missing_consumer_is_logged_during_the_wait(node, api, call):
+    cancel = nervix_ffi.CancelToken()
+    handler = logging.Handler()
+    handler.emit = lambda record: "ACK TIMEOUT" in record.getMessage() and cancel.trigger()
+    brief = re.sub(r"ACK TIMEOUT \w+", "ACK TIMEOUT 50ms", ingestor("brief", "watched"))
+    execute(node, "STOP;", brief, "START;")
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        producer = await session.open_producer("brief")
+        logging.getLogger("nervix_ffi").addHandler(handler)
+        try:
+            with pytest.raises(nervix_ffi.CancelledError):  # noqa: PT012 - the submit may log too
+                if call == "send":
+                    await producer.send(rows(1), timeout=TIMEOUT_S, cancel=cancel)
+                else:
+                    await producer.submit(rows(1))
+                    await getattr(producer, call)(timeout=TIMEOUT_S, cancel=cancel)
+        finally:
+            logging.getLogger("nervix_ffi").removeHandler(handler)

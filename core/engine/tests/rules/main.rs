@@ -18,6 +18,7 @@ mod connections;
 mod consumers;
 mod frames;
 mod harness;
+mod ledger;
 mod prepare_options;
 mod producers;
 mod recovery;

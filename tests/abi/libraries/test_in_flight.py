@@ -1,0 +1,143 @@
+"""``InFlight``, and the flushes and warnings of a producer, on every library."""
+
+from __future__ import annotations
+
+import gc
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from nervix_ffi.testing import LoopbackNode
+from tests.support import TIMEOUT_S, BackgroundCall, eventually, wait
+from tests.support.endpoints import override_reply
+
+SUBMIT = "SubmitBatchRequest"
+ROWS = [{"item": "lamp", "cents": 4200}] * 2
+
+
+def reports(caplog: pytest.LogCaptureFixture) -> list[tuple[int, int]]:
+    """Return the failed and the unknown batches of each warning."""
+    extras = (vars(record) for record in caplog.records)
+    return [(extra["failed"], extra["unknown"]) for extra in extras if "unknown" in extra]
+
+
+@pytest.mark.rule("P-4", "P-7", "B-14")
+def test_slow_batch_is_overtaken(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    with session.open_producer("till", credit_batches=2) as till:
+        batches = nervix.InFlight(till)
+        node.control("delay", kind=SUBMIT, when="after")
+        batches.submit(ROWS, "slow")
+        wait(node, held=1)
+        override_reply(node, SUBMIT, "Rejected")
+        for tag in (None, None, "last"):
+            batches.submit(till.batch(ROWS).ipc, tag, timeout=TIMEOUT_S)
+        finished = [batches.next(timeout=TIMEOUT_S) for _ in range(3)]
+        assert [tag for tag, _ in finished] == [None, None, "last"]
+        assert finished[0][1].failure.name == "REJECTED"
+        assert (batches.poll(), len(batches)) == ([], 1)
+        with pytest.raises(nervix.DeadlineError):
+            batches.next(timeout=0)
+        node.control("release")
+    [(tag, outcome)] = batches.poll()  # The block waited for it, and raised nothing.
+    assert (tag, outcome.completed, len(batches)) == ("slow", True, 0)
+    assert batches.counts == nervix.RowCounts(completed=6, failed=2)
+
+
+def test_close_returns_the_rest(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    with session.open_producer("till", credit_batches=1) as till:
+        batches = nervix.InFlight(till)
+        batches.submit(ROWS, "done")
+        till.flush()
+        node.control("delay", kind=SUBMIT, when="after")
+        batches.submit(ROWS, "held")
+        wait(node, held=1)
+        with pytest.raises(nervix.DeadlineError):
+            batches.submit(ROWS, "never sent", timeout=0)
+        rest = [(tag, outcome.result.name) for tag, outcome in batches.close(0)]
+        assert rest == [("done", "COMPLETED"), ("held", "OUTCOME_UNKNOWN")]
+        node.control("release")
+        till.send(ROWS, timeout=TIMEOUT_S)
+        for call in (batches.next, lambda: batches.submit(ROWS, "late")):
+            with pytest.raises(nervix.ClosedError):
+                call()
+    assert (batches.close(), batches.counts) == ([], nervix.RowCounts(completed=2, unknown=2))
+
+
+def test_threads_get_each_batch_once(nervix: Any, session: Any) -> None:
+    def collect() -> None:
+        with suppress(nervix.ClosedError):
+            while True:
+                tags.append(batches.next(timeout=TIMEOUT_S)[0])
+
+    tags: list[int] = []
+    with session.open_producer("till", credit_batches=4) as till:
+        batches = nervix.InFlight(till)
+        collectors = [BackgroundCall(collect) for _ in range(3)]
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(batches.submit, [ROWS] * 60, range(60)))
+        tags.extend([tag for tag, _ in batches.close(TIMEOUT_S)])
+        for collector in collectors:
+            collector.result()
+    assert sorted(tags) == list(range(60))
+
+
+def test_discarded_failure_is_logged(
+    nervix: Any, node: LoopbackNode, session: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    override_reply(node, SUBMIT, "Rejected", count=2)
+    with session.open_producer("till") as till:
+        batches = nervix.InFlight(till)
+        for tag in range(3):
+            batches.submit(ROWS, tag)
+            till.flush()
+    batches.next()
+    del batches
+    gc.collect()
+    assert reports(caplog) == [(1, 0)]
+
+
+@pytest.mark.rule("B-14")
+def test_every_waiting_flush_raises(
+    nervix: Any, node: LoopbackNode, session: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def announce(*arguments: object, original: Any = nervix.Producer._wait) -> None:
+        waiting.append(True)
+        original(*arguments)
+
+    waiting: list[bool] = []
+    till = session.open_producer("till")
+    node.control("drop_reply", kind=SUBMIT)
+    submission = till.submit(ROWS)
+    wait(node, batches=1)
+    monkeypatch.setattr(nervix.Producer, "_wait", announce)
+    calls = [BackgroundCall(call) for call in (till.flush, till.flush, submission.result)]
+    eventually(lambda: len(waiting) == len(calls))
+    node.control("cut")
+    for call in calls:
+        with pytest.raises(nervix.errors.OutcomeUnknown) as caught:
+            call.result()
+        assert caught.value.count == 1
+    till.close(timeout=TIMEOUT_S)
+
+
+def test_load_raises_once(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    with session.open_producer("till") as till:
+        override_reply(node, SUBMIT, "Rejected")
+        with pytest.raises(nervix.errors.ProcessingFailed) as caught:
+            till.load([till.batch(ROWS)] * 3, ordered=True)
+        result = caught.value.load_result
+        assert result.counts == nervix.RowCounts(completed=4, failed=2)
+        assert till.load(ROWS * 3, resume=result) == result, "it raises only for rows that it sent"
+
+
+def test_next_call_logs_a_failure(
+    node: LoopbackNode, session: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    override_reply(node, SUBMIT, "Rejected")
+    with session.open_producer("till") as till:
+        submission = till.submit(ROWS)
+        eventually(lambda: till.send(ROWS) and reports(caplog))
+        submission.ignore_failure()
+    assert reports(caplog) == [(1, 0)]
