@@ -13,5 +13,4 @@ with (
         progress=lambda rows, _: print(f"{rows} rows", file=sys.stderr),
     )
 
-print(result)  # Includes any failed rows and their causes.
-sys.exit(0 if result.completed else 1)
+print(result)  # A failed batch would have raised BatchFailed.

@@ -169,5 +169,9 @@ class Selector(Uncopyable):
     def _poll(
         self, watches: dict[InFlight[Any] | Execution, Call]
     ) -> list[InFlight[Any] | Execution]:
-        sources = list(self._sources.items())
-        return [source for source, command in sources if (command or watches[source]).poll()]
+        return [
+            source
+            for source, command in list(self._sources.items())
+            if (isinstance(source, InFlight) and source._peek(every=False))
+            or (command or watches[source]).poll()
+        ]

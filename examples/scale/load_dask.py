@@ -16,10 +16,7 @@ def load(partition: pandas.DataFrame, server: str) -> nervix_ffi.LoadResult:
         nervix_ffi.connect(server, domain="shop") as session,
         session.open_producer("till", credit_bytes=2 << 20) as till,
     ):
-        result = till.load(partition)
-    if not result.completed:
-        raise RuntimeError(str(result))
-    return result
+        return till.load(partition)
 
 
 # Arrow types keep nullable integers exact.

@@ -18,8 +18,6 @@ def load(batches: Iterator[RecordBatch]) -> Iterator[RecordBatch]:
         session.open_producer("till", credit_bytes=2 << 20) as till,
     ):
         result = till.load(batches)
-    if not result.completed:
-        raise RuntimeError(str(result))
     yield record_batch({"rows": [result.rows]})
 
 

@@ -35,6 +35,8 @@ started = False
 _tracked: weakref.WeakKeyDictionary[Unfinished, weakref.finalize[Any, Any]] = (
     weakref.WeakKeyDictionary()
 )
+#: Reported at exit, so that the collection of their owners need not repeat it.
+_finished: weakref.WeakSet[Unfinished] = weakref.WeakSet()
 _waited_s = 0.0
 _has_multiprocessing_hook = False
 
@@ -66,6 +68,7 @@ def finish(*states: Unfinished) -> None:
     with ExitStack() as reports:  # Neither Ctrl-C nor a failing callback skips a report.
         for state in states:
             reports.callback(state.report, "was still open at exit")
+            _finished.add(state)
         try:
             for state in states:
                 state.start_flush()
@@ -77,7 +80,8 @@ def finish(*states: Unfinished) -> None:
 
 
 def _discard(state: Unfinished) -> None:
-    if state in _tracked:  # Otherwise it belongs to the parent process.
+    # One that is not tracked belongs to the parent process.
+    if state in _tracked and state not in _finished:
         state.report("was discarded")
 
 

@@ -40,7 +40,7 @@ def test_exit_waits_for_a_batch_that_must_be_resent(node: LoopbackNode) -> None:
     assert node.counts()["batches"]["received"] == 4
 
 
-@dataclass
+@dataclass(eq=False)
 class Stuck:
     """Work that uses up all the time that it is given, and then raises."""
 

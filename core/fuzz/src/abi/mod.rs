@@ -574,6 +574,7 @@ impl<'n> Harness<'n> {
                 self.step("nx_producer_reopen_reason", &[]);
                 self.step("nx_consumer_reopen_reason", &[]);
             }
+            12 => self.use_ledger(u.bytes(4)?),
             _ => {
                 self.fields(FIELDS);
                 let unknown_ingestor = ("ingestor", Override::Text(b"nowhere"));
@@ -582,6 +583,30 @@ impl<'n> Harness<'n> {
             }
         }
         Ok(())
+    }
+
+    /// Submits an invalid batch through a ledger, and a valid one through a group.
+    fn use_ledger(&mut self, made_up: &[u8]) {
+        let zero = |name| [(name, Override::Number(0))];
+        self.step("nxx_producer_ledger", &[]);
+        self.step("nxx_ledger_submission", &[]);
+        self.step("nxx_producer_submit_ipc", &[("ipc", Override::Text(made_up))]);
+        self.step("nxx_submission_wait", &[]);
+        self.step("nxx_submission_identity", &[]);
+        self.step("nxx_submission_result", &[]);
+        self.step("nxx_submission_failure", &[]);
+        self.step("nxx_ledger_pending", &zero("after"));
+        self.step("nxx_ledger_flush", &[]);
+        self.step("nxx_flush_wait", &[]);
+        self.step("nxx_flush_read", &[]);
+        self.step("nxx_flush_failure", &zero("index"));
+        self.step("nxx_flush_acknowledge", &[]);
+        self.step("nxx_ledger_group", &[]);
+        self.step("nxx_group_submission", &[("tag", Override::Number(1))]);
+        self.step("nxx_producer_submit", &[]);
+        self.step("nxx_group_close", &[]);
+        self.step("nxx_group_wait", &[]);
+        self.step("nxx_group_next", &zero("taken"));
     }
 
     fn rejoin(&mut self) {
@@ -692,7 +717,7 @@ impl<'n> Harness<'n> {
     }
 }
 
-const SCENARIOS: u8 = 13;
+const SCENARIOS: u8 = 14;
 
 /// Seeds for each scenario and its variations.
 pub fn scenarios() -> impl Iterator<Item = Vec<u8>> {
