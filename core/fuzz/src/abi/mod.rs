@@ -590,7 +590,10 @@ impl<'n> Harness<'n> {
         let zero = |name| [(name, Override::Number(0))];
         self.step("nxx_producer_ledger", &[]);
         self.step("nxx_ledger_submission", &[]);
-        self.step("nxx_producer_submit_ipc", &[("ipc", Override::Text(made_up))]);
+        self.step(
+            "nxx_producer_submit_ipc",
+            &[("ipc", Override::Text(made_up))],
+        );
         self.step("nxx_submission_wait", &[]);
         self.step("nxx_submission_identity", &[]);
         self.step("nxx_submission_result", &[]);
