@@ -149,7 +149,7 @@ def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Colu
 
 
 def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
-    """Convert Arrow data or dicts to a batch with the schema of a producer or a consumer.
+    """Convert Arrow data or dicts to a batch with the schema of an endpoint (B-13).
 
     Raises:
         DataError: A column or value does not fit.

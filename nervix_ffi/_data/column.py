@@ -145,7 +145,10 @@ def _allocate(size: int, c_type: str = "uint8_t[]") -> tuple[memoryview, CData]:
 
 
 def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
-    """Copy a column. Raises UnsupportedError for an unknown type."""
+    """Copy a column, asking for the size of strings first (B-6).
+
+    Raises UnsupportedError for an unknown type.
+    """
     states, out_ptr = _allocate(rows)
     check(cells.states(index, out_ptr, rows))
     count, offsets = rows, {}

@@ -181,7 +181,7 @@ def _table_schema(source: Any) -> Schema:
 
 
 def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
-    """Build a native ``nx_fields`` list. Raises InvalidArgumentError."""
+    """Describe fields exactly, as an ``nx_fields`` (B-12). Raises InvalidArgumentError."""
     handle = adopt(lib.nx_fields_new(), lib.nx_fields_free)
     for field in Schema(source).fields:
         name = encode(field.name, "a field's name")

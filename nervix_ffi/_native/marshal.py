@@ -132,7 +132,7 @@ def call_with_outputs(function: Callable[..., Any], *arguments: object, out: str
 
 
 def read_bytes(pointer: CData, length: CData) -> bytes:
-    """Copy the borrowed bytes that two out-parameters describe."""
+    """Copy the borrowed bytes that two out-parameters describe, including any NUL (B-4)."""
     size: int = length[0]
     return ffi.buffer(pointer[0], size)[:] if size else b""
 

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
     @final
     class Owner:
-        """The owner of one native object, implemented in ``owner.c``. It is false while empty."""
+        """The one owner of a native object (B-2), from ``owner.c``. It is false while empty."""
 
         def __init__(self, c_type: str, release: Release, /) -> None: ...
 
@@ -81,5 +81,5 @@ def adopt(pointer: CData, release: Release) -> CData:
 
 
 def borrow(data: CData, length: int, pointer: CData) -> memoryview:
-    """Return a read-only view of memory inside the object at ``pointer``, which it keeps alive."""
+    """Return a read-only view of memory inside the object at ``pointer``, kept alive (B-3)."""
     return _view(address_of(data), length, pointer) if length else memoryview(b"")

@@ -142,7 +142,7 @@ def read_pacing(function: Callable[..., CData], source: CData) -> Pacing:
 
 
 def read_clock_event(event: CData) -> ClockEvent:
-    """Copy a native clock event. The caller keeps ownership."""
+    """Copy a native clock event. An interruption becomes a ClockGap (B-9)."""
     (domain,) = call_with_outputs(lib.nx_clock_event_domain, event, out="text")
     kind = enum_or_int(ClockEventKind, lib.nx_clock_event_kind_of(event))
     if kind == ClockEventKind.ENDED:

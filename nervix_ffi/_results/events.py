@@ -264,7 +264,7 @@ class Rows(Event):
 
 
 def read_event(event: CData, schemas: SchemaCache, schema: Schema | None = None) -> Event:
-    """Wrap a native event, logging gaps and ends. ``schema`` is the subscription's, if known."""
+    """Wrap a native event, logging gaps and ends (B-7). ``schema`` is the subscription's."""
     subscription, generation = call_with_outputs(
         lib.nx_event_subscription, event, out="text uint64_t"
     )

@@ -31,7 +31,7 @@ def _submission_owner() -> Owner:
 
 
 class Ledger:
-    """The batches of one producer. It stays readable after the producer is closed."""
+    """The batches of one producer (B-14). It stays readable after the producer is closed."""
 
     def __init__(self, producer: Handle, name: str) -> None:
         self.name = name

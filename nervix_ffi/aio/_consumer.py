@@ -308,7 +308,7 @@ def _read_metadata(pointer: CData) -> _Metadata:
 
 
 class Delivery(Table, RowContainer):
-    """One attempt to deliver a batch. Settle it with ``ack``, ``retry`` or ``reject``.
+    """One attempt to deliver a batch. Settle it with ``ack``, ``retry`` or ``reject`` (B-15).
 
     >>> consumer = await session.open_consumer("ledger")
     >>> delivery = await consumer.next()

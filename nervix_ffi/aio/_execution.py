@@ -32,7 +32,8 @@ class Execution(Uncopyable):
     >>> print(first.disposition, again.reference == first.reference)
     COMPLETED True
 
-    Get one from ``Session.prepare``, or from ``error.execution`` after an interrupted call.
+    Get one from ``Session.prepare``, or from ``error.execution`` after an interrupted call. Running
+    a BACKUP again downloads its archive again (B-8), and a RESTORE streams it again (B-10).
 
     Client-side statements (USE, LIST DOMAINS, subscriptions and clocks) take effect again once
     their outcome has been returned.

@@ -24,6 +24,7 @@ from tests.support import (
     BackgroundCall,
     publish,
     read_ids,
+    reading,
     wait,
     wait_for_restore,
 )
@@ -217,3 +218,10 @@ def test_close_discards_decoded_rows(node: LoopbackNode, session: Session) -> No
     next(rows)
     readings.close()
     assert list(rows) == []
+
+
+@pytest.mark.rule("B-4")
+def test_nul_survives_in_rows_and_parameters(node: LoopbackNode, session: Session) -> None:
+    readings = session.subscribe("readings", where="note = $1", params=["a\0b"])
+    node.publish("readings", [reading(1, "a"), reading(2, "a\0b")], domain=DOMAIN)
+    assert readings.next(timeout=TIMEOUT_S).rows() == [reading(2, "a\0b")]
