@@ -247,7 +247,7 @@ class Origin(NamedEnum):
 
 
 class UploadFailure(NamedEnum):
-    """Why the server refused an upload (Client manual, U-3)."""
+    """Why the server refused an upload (Client manual, U-4)."""
 
     INVALID_STREAM = 1
     RESOURCE_NOT_DECLARED = 2

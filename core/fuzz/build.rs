@@ -163,7 +163,6 @@ impl Header {
             "uint8_t*" | "void*" if has_length => return ("Param::Fill(1)".to_owned(), 2),
             "uint64_t*" if has_length => return ("Param::Fill(8)".to_owned(), 2),
             "uint64_t*" if next == Some("resolved") => return ("Param::Pending".to_owned(), 3),
-            "const uint64_t*" => "Param::Optional",
             "struct ArrowSchema*" => "Param::ArrowSchema",
             "struct ArrowArray*" => "Param::ArrowArray",
             "struct ArrowArrayStream*" => "Param::ArrowStream",

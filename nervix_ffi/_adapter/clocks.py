@@ -14,7 +14,7 @@ from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._adapter.sessions import (
     nx_execution_free,
     nx_session_execute,
-    nxx_session_prepare_in,
+    prepare_in,
     session_state,
 )
 from nervix_ffi._native.library import (
@@ -39,7 +39,7 @@ _clock_keys = count(1)
 
 @replacement
 def nxx_session_clock(
-    session: CData, domain: bytes, length: int, token: CData, out: CData
+    session: CData, domain: bytes, _length: int, token: CData, out: CData
 ) -> CData:
     clocks = session_state(session).clocks
     clocks.finish_detaching()
@@ -47,9 +47,7 @@ def nxx_session_clock(
     if clocks.read(domain) is None:
         query, attach = b"ATTACH DOMAIN CLOCK;", Owner("nx_execution", nx_execution_free)
         outcome = Owner("nx_outcome", official.nx_outcome_free)
-        nxx_session_prepare_in(
-            session, domain, length, NULL, 0, query, len(query), token, attach.address
-        )
+        prepare_in(session, domain, query, token, attach.address)
         nx_session_execute(session, attach.pointer, token, outcome.address)
         if clocks.read(domain) is None:  # A refusal as already attached is a success.
             (message,) = call_with_outputs(official.nx_outcome_message, outcome.pointer, out="text")

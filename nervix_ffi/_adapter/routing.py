@@ -38,7 +38,7 @@ _SESSION_TYPES = {
     *("nx_session", "nx_execution", "nx_outcome", "nx_suggestions", "nx_cancel", "nx_error"),
     *("nx_event", "nx_clock_event", "nx_domain_clock", "nx_submission_outcome"),
     *("nx_producer", "nx_consumer", "nx_delivery"),
-    *("nxx_connect_options", "nxx_subscription", "nxx_clock"),
+    *("nxx_connect_options", "nxx_prepare_options", "nxx_subscription", "nxx_clock"),
 }
 
 

@@ -7,13 +7,14 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.calls import Sleeper, new_token
 from nervix_ffi._adapter.clock_events import ClockEvents
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.library import (
+    compiled,
     ffi,
     library,
     official,
@@ -79,6 +80,8 @@ class _Execution:
 
 _sessions: dict[int, SessionState] = {}
 _executions: dict[int, _Execution] = {}
+#: The domain of each nxx_prepare_options. No other option can be set.
+_option_domains: dict[int, bytes] = {}
 
 
 def adopt_session(session: CData, domain: bytes) -> None:
@@ -127,19 +130,32 @@ def nx_session_prepare(
 
 
 @replacement
-def nxx_session_prepare_in(
-    session: CData,
-    domain: bytes,
-    _domain_length: int,
-    transaction: CData | bytes,
-    _transaction_length: int,
-    *arguments: Any,
+def nxx_prepare_options_domain(options: CData, domain: bytes, _length: int) -> CData:
+    _option_domains[address_of(options)] = domain
+    return NULL
+
+
+@replacement
+def nxx_prepare_options_free(options: CData) -> None:
+    _option_domains.pop(address_of(options), None)
+    compiled.nxx_prepare_options_free(options)
+
+
+@replacement
+def nxx_session_prepare(
+    session: CData, query: bytes, length: int, options: CData, token: CData, out: CData
 ) -> CData:
+    if options == NULL:
+        return nx_session_prepare(session, query, length, token, out)
+    return prepare_in(session, _option_domains[address_of(options)], query, token, out)
+
+
+def prepare_in(session: CData, domain: bytes, query: bytes, token: CData, out: CData) -> CData:
     """Prepare a command for the selected domain, provided that no USE runs meanwhile."""
     state = session_state(session)
     use_count = state.use_count
-    if transaction == NULL and use_count % 2 == 0 and domain == state.domain:
-        nx_session_prepare(session, *arguments)
+    if use_count % 2 == 0 and domain == state.domain:
+        nx_session_prepare(session, query, len(query), token, out)
         if state.use_count == use_count:
             return NULL
     raise UnsupportedError(
@@ -155,14 +171,18 @@ def nx_execution_free(execution: CData) -> None:
 
 
 @replacement
-def nxx_execution_abandon(pointer: CData) -> None:
+def nxx_execution_abandon_transaction(pointer: CData) -> None:
     execution = _executions[address_of(pointer)]
     state = _sessions.get(execution.session)
-    if state is None:
-        return
-    if execution.begins_transaction:
+    if state is not None and execution.begins_transaction:
         state.must_revert = state.may_hold_transaction
-    elif execution.detaches:
+
+
+@replacement
+def nxx_execution_close_source(pointer: CData) -> None:
+    execution = _executions[address_of(pointer)]
+    state = _sessions.get(execution.session)
+    if state is not None and execution.detaches:
         token = new_token(Deadline(DETACH_TIMEOUT_S, None))
         outcome = Owner("nx_outcome", official.nx_outcome_free)
         with suppress(Error):

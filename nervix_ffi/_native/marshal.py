@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -141,6 +142,12 @@ def read_text(text: Owner) -> str:
     """Decode an nxx_text."""
     (decoded,) = call_with_outputs(lib.nxx_text_read, text.pointer, out="text")
     return str(decoded)
+
+
+def read_json(function: Callable[[CData, CData], bool], handle: CData) -> Any:
+    """Return the JSON value that an accessor yields, or None if there is none."""
+    text = Owner("nxx_text", lib.nxx_text_free)
+    return json.loads(read_text(text)) if function(handle, text.address) else None
 
 
 def read_restoration(

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.library import has_extension, lib
-from nervix_ffi._native.marshal import call_with_outputs
+from nervix_ffi._native.marshal import call_with_outputs, read_json
 from nervix_ffi._partial import partial_result
 
 if TYPE_CHECKING:
@@ -122,8 +121,7 @@ class Restore:
 
 
 def _read_details(outcome: CData) -> dict[str, Any]:
-    text = call_with_outputs(lib.nxx_outcome_archive, outcome, out="text")
-    return json.loads(*text) if text else {}
+    return read_json(lib.nxx_outcome_archive, outcome) or {}
 
 
 def read_upload(outcome: CData) -> Upload | None:

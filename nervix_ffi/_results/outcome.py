@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import unicodedata
 from collections.abc import Callable
 from dataclasses import dataclass, fields
@@ -15,7 +14,7 @@ from nervix_ffi._data.schema import Schema, read_schema
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._native.library import has_extension, lib
-from nervix_ffi._native.marshal import call_with_outputs, check, read_text
+from nervix_ffi._native.marshal import call_with_outputs, check, read_json
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._partial import partial_result, reported
 from nervix_ffi._results.archives import (
@@ -319,10 +318,9 @@ def _read_subscription(outcome: CData) -> OpenedSubscription | None:
 
 
 def _read_impact(outcome: CData) -> ImpactReport | None:
-    text = call_with_outputs(lib.nxx_outcome_impact, outcome, out="text")
-    if text is None:
+    report = read_json(lib.nxx_outcome_impact, outcome)
+    if report is None:
         return None
-    report = json.loads(text[0])
     preview = PreviewId(report["transaction"], report["position"], bytes.fromhex(report["basis"]))
     return ImpactReport(preview, tuple(report["problems"]))
 
@@ -356,21 +354,6 @@ def _read_transaction(outcome: CData, query: str) -> TransactionStatus | None:
 def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
     """Copy a native outcome, redacting the secrets of ``query``."""
     disposition = enum_or_int(Disposition, lib.nx_outcome_disposition(outcome))
-    # Fast path: most outcomes have no details and need only one call.
-    plain = has_extension("nxx_outcome_") and call_with_outputs(
-        lib.nxx_outcome_plain, outcome, out="text text nxx_origin"
-    )
-    if plain:
-        message, reference, origin = plain
-        message = _redact_failure(disposition, message, query)
-        return Outcome(
-            disposition,
-            message,
-            reference,
-            redact(query),
-            origin=enum_or_int(Origin, origin),
-            line=line,
-        )
     (message,) = call_with_outputs(lib.nx_outcome_message, outcome, out="text")
     message = _redact_failure(disposition, message, query)
     (reference,) = call_with_outputs(lib.nx_outcome_execution_reference, outcome, out="text") or (
@@ -435,10 +418,8 @@ def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
 
 
 def _read_domains(outcome: CData) -> tuple[Domain, ...]:
-    out = Owner("nxx_text", lib.nxx_text_free)
-    if not lib.nxx_outcome_domains(outcome, out.address):
-        return ()
-    return tuple(Domain(**domain) for domain in json.loads(read_text(out)))
+    domains = read_json(lib.nxx_outcome_domains, outcome) or ()
+    return tuple(Domain(**domain) for domain in domains)
 
 
 def _read_state(outcome: CData) -> StatePage | None:

@@ -338,7 +338,7 @@ class Clock(Stream[ClockEvent]):
     def _detach_later(self) -> None:
         """Detach in the background, unless another Clock follows the same domain."""
         if self._is_attached():
-            lib.nxx_execution_abandon(self._detach._pointer)
+            lib.nxx_execution_close_source(self._detach._pointer)
 
     def _wait(self, deadline: Deadline) -> ClockEvent | None:
         call = bind_wait(self._session._handle, lib.nxx_clock_next, self._pointer)

@@ -84,7 +84,7 @@ def run_statements(
                 with suppress(Error):
                     session._prepare("REVERT;").run(timeout=REVERT_TIMEOUT_S)
             finally:
-                lib.nxx_execution_abandon(begun._pointer)
+                lib.nxx_execution_abandon_transaction(begun._pointer)
         raise
     return outcomes
 

@@ -72,7 +72,7 @@ class Transaction(Uncopyable):
         try:
             self.begin(timeout=self._timeout, cancel=self._cancel)
         except BaseException:
-            lib.nxx_execution_abandon(self._begin._pointer)
+            lib.nxx_execution_abandon_transaction(self._begin._pointer)
             raise
         return self
 
@@ -86,7 +86,7 @@ class Transaction(Uncopyable):
                 self.commit(timeout=self._timeout, cancel=self._cancel)
         finally:
             # The session recovers an uncertain COMMIT, and reverts anything else still open.
-            lib.nxx_execution_abandon(self._begin._pointer)
+            lib.nxx_execution_abandon_transaction(self._begin._pointer)
 
     def begin(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> Outcome:
         """Begin the transaction and return the outcome. Entering a ``with`` block does this.
@@ -176,10 +176,9 @@ class Transaction(Uncopyable):
             raise InvalidArgumentError(
                 "the transaction has not begun: use it in a with block, or call begin()"
             )
-        if preview is None:
-            execution = self._session._prepare(query, self.domain, self.status.id, line)
-        else:
-            execution = self._session.prepare(query, preview=preview)
+        execution = self._session._prepare(
+            query, self.domain, self.status.id, line, preview=preview
+        )
         execution._on_outcome = self._record_outcome
         return execution
 

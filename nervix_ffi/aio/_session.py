@@ -42,6 +42,7 @@ from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, SchemaCache, read_event
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress
 from nervix_ffi._results.snapshot import Snapshot, parse_kind
+from nervix_ffi._runtime.prepare_options import prepare_options
 from nervix_ffi._runtime.settings import Settings, read_settings
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._clock import Clock, ClockReading, read_clock
@@ -368,7 +369,7 @@ class Session(Uncopyable):
     ) -> Execution:
         """Create a command without sending it (Client manual, B-1).
 
-        To recover a command of an earlier session, select its domain and pass the ``query``,
+        To recover a command of an earlier session, pass its ``domain``, and the ``query``,
         ``reference``, ``position`` and ``preview`` of its execution.
 
         Args:
@@ -383,53 +384,34 @@ class Session(Uncopyable):
             An execution, which is safe to run repeatedly.
 
         Raises:
-            InvalidArgumentError: The values do not match the parameters, or ``domain`` was
-                combined with the arguments for recovery.
+            InvalidArgumentError: The values do not match the parameters, or an argument for
+                recovery is malformed.
         """
         query = bind_params(query, params)
-        if reference is None and position is None and preview is None:
-            return self._prepare(query, domain)
-        if domain is not None:
-            raise InvalidArgumentError(
-                "select the domain of the earlier command with use(), and leave out domain="
-            )
-        require("nxx_session_prepare", "a command with a reference, a position or a preview")
-        data = encode(query, "the command")
-        position_ptr = NULL if position is None else ffi.new("uint64_t *", position)
-        expected: tuple[CData | bytes, int, int, CData | bytes, int] = (NULL, 0, 0, NULL, 0)
-        if preview is not None:
-            transaction, digest = (
-                encode(preview.transaction, "the transaction"),
-                preview.digest,
-            )
-            expected = (transaction, len(transaction), preview.position, digest, len(digest))
-        recovery = (*optional(reference, "the reference"), position_ptr, *expected)
-        out = Owner("nx_execution", lib.nx_execution_free)
-        check(
-            lib.nxx_session_prepare(
-                self._handle.pointer, data, len(data), *recovery, NULL, out.address
-            )
-        )
-        return Execution(self._handle, query, out.pointer)
+        if reference is not None or position is not None or preview is not None:
+            require("nxx_prepare_options_", "a command with a reference, a position or a preview")
+        return self._prepare(query, domain, reference=reference, position=position, preview=preview)
 
     def _prepare(
-        self, query: str, domain: str | None = None, transaction: str | None = None, line: int = 1
+        self,
+        query: str,
+        domain: str | None = None,
+        transaction: str | None = None,
+        line: int = 1,
+        *,
+        reference: str | None = None,
+        position: int | None = None,
+        preview: PreviewId | None = None,
     ) -> Execution:
         """Prepare a command. If ``transaction`` is given, it can only run inside that one."""
         data = encode(query, "the command")
+        options = prepare_options(domain, transaction, reference, position, preview)
         out = Owner("nx_execution", lib.nx_execution_free)
-        if domain is None:
-            check(lib.nx_session_prepare(self._handle.pointer, data, len(data), NULL, out.address))
-        else:
-            scope = (
-                *optional(fold_name(domain, "domain"), "the domain"),
-                *optional(transaction, "the transaction"),
+        check(
+            lib.nxx_session_prepare(
+                self._handle.pointer, data, len(data), options, NULL, out.address
             )
-            check(
-                lib.nxx_session_prepare_in(
-                    self._handle.pointer, *scope, data, len(data), NULL, out.address
-                )
-            )
+        )
         return Execution(self._handle, query, out.pointer, line)
 
     async def use(
@@ -672,7 +654,7 @@ class Session(Uncopyable):
         try:
             return self.subscription(await execution.run(timeout=timeout, cancel=cancel))
         except BaseException:
-            lib.nxx_execution_abandon(execution._pointer)
+            lib.nxx_execution_close_source(execution._pointer)
             raise
 
     def subscription(self, outcome: Outcome) -> Subscription:
@@ -752,7 +734,7 @@ class Session(Uncopyable):
         except BaseException:
             if out:  # It succeeded as it was interrupted.
                 del out
-                lib.nxx_execution_abandon(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
+                lib.nxx_execution_close_source(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
             raise
         return Clock(self, name, out.pointer, detach)
 

@@ -388,3 +388,12 @@ def test_concurrent_commands_get_their_own_replies(
     for number, call in enumerate(calls):
         assert f"s{number} " in call.result()
     assert counts(node)["sessions"]["opened"] == 1
+
+
+@pytest.mark.rule("E-2", "E-3")
+def test_recovery_takes_a_domain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    first = session.execute(CREATE, timeout=TIMEOUT_S)
+    with connect(node) as other:
+        other.use("elsewhere")
+        again = other.prepare(CREATE, domain=session.domain, reference=first.reference)
+        assert again.run(timeout=TIMEOUT_S).origin is Origin.RECOVERED

@@ -276,16 +276,6 @@ impl<T> Parameter for *mut T {
     }
 }
 
-/// An optional number.
-impl Parameter for Option<u64> {
-    type Raw = *const u64;
-
-    unsafe fn read(_: &'static str, raw: *const u64) -> FfiResult<Self> {
-        // SAFETY: guaranteed by the caller. The pointer may be unaligned.
-        Ok((!raw.is_null()).then(|| unsafe { raw.read_unaligned() }))
-    }
-}
-
 /// An optional cancel token, which marks the function as blocking.
 impl Parameter for Option<Cancel> {
     type Raw = *const Cancel;

@@ -1,10 +1,11 @@
-//! `nxx_connect_options`.
+//! `nxx_connect_options` and `nxx_prepare_options`.
 
 use std::ptr::null_mut;
 use std::time::Duration;
 
 use nervix_client::Options;
-use nervix_engine::Origin;
+use nervix_engine::{Origin, PrepareOptions};
+use nervix_wire::types::{Fingerprint, TransactionPreviewIdentity};
 
 use crate::arguments::{export, export_free, invalid, FfiResult, Name};
 
@@ -71,3 +72,56 @@ export! {
 }
 
 export_free!(nxx_connect_options_free, Options);
+
+#[no_mangle]
+pub(crate) extern "C" fn nxx_prepare_options_new() -> *mut PrepareOptions {
+    std::panic::catch_unwind(|| Box::into_raw(Box::default())).unwrap_or(null_mut())
+}
+
+export! {
+    fn nxx_prepare_options_domain(
+        options: &mut PrepareOptions,
+        (domain, domain_len): Name,
+    ) -> FfiResult {
+        options.domain = Some(domain.canonical());
+        Ok(())
+    }
+
+    fn nxx_prepare_options_transaction(
+        options: &mut PrepareOptions,
+        (transaction, transaction_len): &str,
+    ) -> FfiResult {
+        options.transaction = Some(transaction.to_owned());
+        Ok(())
+    }
+
+    fn nxx_prepare_options_reference(
+        options: &mut PrepareOptions,
+        (reference, reference_len): &str,
+    ) -> FfiResult {
+        options.reference = Some(reference.to_owned());
+        Ok(())
+    }
+
+    fn nxx_prepare_options_position(options: &mut PrepareOptions, position: u64) -> FfiResult {
+        options.position = Some(position);
+        Ok(())
+    }
+
+    fn nxx_prepare_options_preview(
+        options: &mut PrepareOptions,
+        (transaction, transaction_len): &str,
+        position: u64,
+        (basis, basis_len): &[u8],
+    ) -> FfiResult {
+        let bytes = basis.try_into().map_err(|_| invalid("the basis must be 32 bytes"))?;
+        options.preview = Some(TransactionPreviewIdentity {
+            transaction_id: transaction.to_owned(),
+            position,
+            planning_basis: Fingerprint { bytes },
+        });
+        Ok(())
+    }
+}
+
+export_free!(nxx_prepare_options_free, PrepareOptions);

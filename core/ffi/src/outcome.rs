@@ -1,6 +1,6 @@
 //! `nx_outcome` and its accessors.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use nervix_batch::Batch;
 use nervix_engine::{Error, ErrorKind, Outcome, StatementReport};
@@ -18,23 +18,16 @@ use crate::arguments::{
 };
 use crate::batch::batch_error;
 use crate::report::{impact, report};
+use crate::text::TextObject;
 
 /// nx_outcome.
 pub(crate) struct OutcomeObject {
     pub(crate) outcome: Arc<Outcome>,
-    /// The archive report as JSON, rendered on first use.
-    report: OnceLock<Option<String>>,
-    /// The impact report as JSON, rendered on first use.
-    impact: OnceLock<String>,
 }
 
 impl OutcomeObject {
     pub(crate) fn new(outcome: Arc<Outcome>) -> Self {
-        Self {
-            outcome,
-            report: OnceLock::new(),
-            impact: OnceLock::new(),
-        }
+        Self { outcome }
     }
 
     fn statement(&self, index: usize) -> FfiResult<&StatementReport> {
@@ -219,38 +212,8 @@ export! {
         true
     }
 
-    fn nxx_outcome_plain(
-        outcome: &OutcomeObject,
-        (message, message_len): MaybeOutBytes,
-        (reference, reference_len): MaybeOutBytes,
-        origin: MaybeOut<i32>,
-    ) -> bool {
-        let outcome = &outcome.outcome;
-        let has_more = outcome.already_existed
-            || !outcome.diagnostics.is_empty()
-            || !outcome.statements.is_empty()
-            || outcome.subscription.is_some()
-            || outcome.transaction.is_some()
-            || outcome.inspection.is_some()
-            || outcome.admission.is_some()
-            || outcome.domains.is_some()
-            || outcome.uploaded.is_some()
-            || outcome.upload_failure.is_some()
-            || outcome.backup.is_some()
-            || outcome.restore.is_some()
-            || outcome.state.is_some();
-        let (Some(known), Some(from), false) = (&outcome.reference, outcome.origin, has_more) else {
-            return false;
-        };
-        message.put(&outcome.message);
-        reference.put(known);
-        origin.put(origin_number(from));
-        true
-    }
-
-    fn nxx_outcome_archive(outcome: &OutcomeObject, (text, text_len): MaybeOutBytes) -> bool {
-        let json = outcome.report.get_or_init(|| report(&outcome.outcome));
-        json.as_ref().map(|json| text.put(json)).is_some()
+    fn nxx_outcome_archive(outcome: &OutcomeObject, out: Out<*mut TextObject>) -> bool {
+        report(&outcome.outcome).is_some_and(|json| out.put_boxed(TextObject(json)).is_ok())
     }
 
     fn nxx_outcome_state(
@@ -374,12 +337,9 @@ export! {
         true
     }
 
-    fn nxx_outcome_impact(outcome: &OutcomeObject, (text, text_len): MaybeOutBytes) -> bool {
-        let Some(inspection) = &outcome.outcome.inspection else {
-            return false;
-        };
-        text.put(outcome.impact.get_or_init(|| impact(inspection)));
-        true
+    fn nxx_outcome_impact(outcome: &OutcomeObject, out: Out<*mut TextObject>) -> bool {
+        let json = outcome.outcome.inspection.as_deref().map(impact);
+        json.is_some_and(|json| out.put_boxed(TextObject(json)).is_ok())
     }
 
     fn nxx_outcome_admission(

@@ -176,27 +176,6 @@ fn null_handles() {
                 b"X".as_ptr(),
                 1,
                 null(),
-                0,
-                null(),
-                null(),
-                0,
-                0,
-                null(),
-                0,
-                null(),
-                &mut execution
-            )),
-            INVALID_ARGUMENT
-        );
-        assert_eq!(
-            kind(nxx_session_prepare_in(
-                null_mut(),
-                b"d".as_ptr(),
-                1,
-                null(),
-                0,
-                b"X".as_ptr(),
-                1,
                 null(),
                 &mut execution
             )),

@@ -199,7 +199,10 @@ impl Harness<'_> {
             Param::Handle(object) => {
                 let address = self.handle(u, function, *object)?;
                 arguments.complete &= address != 0
-                    || (*object == Object::Cancel || *object == Object::ConnectOptions);
+                    || matches!(
+                        object,
+                        Object::Cancel | Object::ConnectOptions | Object::PrepareOptions
+                    );
                 arguments.passed.push(address);
                 Argument::Handle(*object, address)
             }
@@ -273,15 +276,6 @@ impl Harness<'_> {
                 };
                 arguments.passed.push(number);
                 Argument::Number(number)
-            }
-            Param::Optional => {
-                let mut memory = Memory::null();
-                if self.one_in(u, 2)? {
-                    memory =
-                        Memory::with_bytes(&u.int_in_range(0..=3_u64)?.to_ne_bytes(), misalignment);
-                }
-                arguments.passed.push(memory.address());
-                Argument::Read(memory)
             }
             Param::Output(width) => {
                 let mut output = output(self, u, *width)?;
@@ -440,8 +434,7 @@ impl Harness<'_> {
             "name" => (to_byte_strings(&["id", "name", "x"]), true),
             "reason" | "event" => (to_byte_strings(&["no", ""]), true),
             "reference" => (vec![self.reference.clone()], true),
-            "preview_transaction" => (to_byte_strings(&["t"]), true),
-            "preview_basis" => (vec![vec![1; 32]], true),
+            "basis" => (vec![vec![1; 32]], true),
             "options" => (
                 to_byte_strings(&[
                     "",
@@ -479,19 +472,8 @@ impl Harness<'_> {
             }
             _ => panic!("{}: no generator for the text {name}", function.name),
         };
-        let optional = matches!(
-            name,
-            "username"
-                | "password"
-                | "continuation"
-                | "reference"
-                | "transaction"
-                | "preview_transaction"
-                | "preview_basis"
-        ) || name == "domain"
-            && ["connect", "prepare"]
-                .iter()
-                .any(|fragment| function.name.contains(fragment));
+        let optional = matches!(name, "username" | "password" | "continuation")
+            || (name == "domain" && function.name.contains("connect"));
         if optional && (!self.randomize || u.ratio(2, 3)?) || self.one_in(u, 20)? {
             return Ok(None);
         }
@@ -524,7 +506,7 @@ impl Harness<'_> {
             "length" => self.one(u, &[0, 1, 2])?,
             "column" => self.one(u, &[0, 1, 2, 3, 4, 5, 6, 7])?,
             "index" => self.one(u, &[0, 0, 0, 1, 2, 3])?,
-            "level" | "row" | "diagnostic" | "preview_position" => self.one(u, &[0, 0, 1, 2])?,
+            "level" | "row" | "diagnostic" => self.one(u, &[0, 0, 1, 2])?,
             "rows" | "count" | "position" => self.one(u, &[0, 1, 2, 3])?,
             "batches" => self.one(u, &[4, 1, 0, 1024, 1025])?,
             "bytes" => self.one(u, &[1 << 20, 1 << 25, 1 << 18, 0])?,

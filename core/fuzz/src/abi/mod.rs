@@ -57,8 +57,6 @@ pub enum Param {
     Read(usize),
     Fill(usize),
     Number,
-    /// A number or nothing.
-    Optional,
     /// An output parameter of this size.
     Output(usize),
     OutEnum(&'static [i32]),
@@ -259,10 +257,9 @@ impl<'n> Harness<'n> {
     fn command(&mut self, domain: &str, query: &str) {
         let domain = Override::Text(domain.as_bytes());
         let query = Override::Text(query.as_bytes());
-        self.step(
-            "nxx_session_prepare_in",
-            &[("domain", domain), ("query", query)],
-        );
+        self.step("nxx_prepare_options_new", &[]);
+        self.step("nxx_prepare_options_domain", &[("domain", domain)]);
+        self.step("nxx_session_prepare", &[("query", query)]);
         self.step("nx_session_execute", &[]);
     }
 
@@ -466,6 +463,10 @@ impl<'n> Harness<'n> {
                 self.command("d", "SHOW NONSENSE");
                 self.step("nx_outcome_diagnostic", &[]);
                 self.step("nx_error_execution_reference", &[]);
+                self.step("nxx_execution_close_source", &[]);
+                for option in ["transaction", "reference", "position", "preview"] {
+                    self.step(&format!("nxx_prepare_options_{option}"), &[]);
+                }
             }
             // A transaction whose commit may conflict with a concurrent change.
             2 => {
@@ -473,7 +474,7 @@ impl<'n> Harness<'n> {
                 self.step("nxx_execution_binding", &[]);
                 self.step("nxx_session_domain", &[]);
                 if u.arbitrary()? {
-                    self.step("nxx_execution_abandon", &[]);
+                    self.step("nxx_execution_abandon_transaction", &[]);
                 }
                 self.command("d", "CREATE SCHEMA made (a U8)");
                 self.step("nxx_outcome_transaction", &[]);
