@@ -43,7 +43,8 @@ fn invalid(reason: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidArgument, reason)
 }
 
-pub(crate) fn batch_error(refusal: Refusal) -> Error {
+/// Converts the error of a batch to that of a call.
+pub fn batch_error(refusal: Refusal) -> Error {
     match refusal {
         Refusal::Argument(reason) => Error::new(ErrorKind::InvalidArgument, reason),
         Refusal::Type(reason) => Error::new(ErrorKind::Type, reason),

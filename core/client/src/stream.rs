@@ -12,7 +12,7 @@ use std::time::Duration;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-use nervix_engine::{Cause, Origin};
+use nervix_engine::{single_line, Cause, Origin};
 use nervix_wire::{Dialect, Frame, Limits, Outgoing, ProtocolVersion};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::timeout;
@@ -514,10 +514,7 @@ fn decode_message(encoded: &[u8]) -> String {
         }
         bytes.push(byte);
     }
-    let line: String = String::from_utf8_lossy(&bytes)
-        .chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect();
+    let line = single_line(&String::from_utf8_lossy(&bytes));
     match line.char_indices().nth(MAX_MESSAGE_CHARS) {
         Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
         None => line,

@@ -36,29 +36,14 @@ fn panic_error(panic: &(dyn Any + Send)) -> Error {
     let message = message
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("no message");
-    let line: String = message
-        .chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect();
     Error::new(
         ErrorKind::Protocol,
-        format!("internal error (this is a bug in the library): {line}"),
+        format!("internal error (this is a bug in the library): {message}"),
     )
 }
 
 pub(crate) fn invalid(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidArgument, message)
-}
-
-/// Fails on a thread that drives an async runtime, where blocking could deadlock (B-5).
-pub(crate) fn check_can_block() -> FfiResult {
-    match tokio::runtime::Handle::try_current() {
-        Ok(_) => Err(invalid(
-            "this thread drives an async runtime, which a blocking call would stall: \
-            call from another thread",
-        )),
-        Err(_) => Ok(()),
-    }
 }
 
 /// Defines C functions whose arguments are converted by [`Parameter`], or by [`Buffer`] for a
@@ -276,12 +261,11 @@ impl<T> Parameter for *mut T {
     }
 }
 
-/// An optional cancel token, which marks the function as blocking.
+/// An optional cancel token.
 impl Parameter for Option<Cancel> {
     type Raw = *const Cancel;
 
     unsafe fn read(_: &'static str, raw: *const Cancel) -> FfiResult<Self> {
-        check_can_block()?;
         // SAFETY: guaranteed by the caller. The clone keeps the token alive during the call.
         Ok(unsafe { raw.as_ref() }.cloned())
     }

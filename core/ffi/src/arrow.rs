@@ -12,11 +12,11 @@ use arrow_data::ArrayData;
 use arrow_schema::ffi::FFI_ArrowSchema;
 use arrow_schema::{DataType, Fields};
 use nervix_batch::{write_text, Batch, Conversion, DataError, Options};
+use nervix_client::batch_error;
 use nervix_wire::types::RowSchema;
 use serde_json::json;
 
 use crate::arguments::{export, invalid, FfiResult, MaybeOut, Out, Parameter, Shared};
-use crate::batch::batch_error;
 use crate::convert::put_batch;
 use crate::event::type_error;
 use crate::text::TextObject;

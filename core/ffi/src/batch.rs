@@ -3,21 +3,13 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use nervix_batch::{Batch, Refusal};
-use nervix_engine::{Error, ErrorKind};
+use nervix_batch::Batch;
+use nervix_client::batch_error;
 use nervix_wire::types::RowSchema;
 
 use crate::arguments::{
     export, export_refcount, fill, invalid, FfiResult, Out, OutBuffer, OutBytes, Shared,
 };
-
-pub(crate) fn batch_error(refusal: Refusal) -> Error {
-    match refusal {
-        Refusal::Argument(reason) => Error::new(ErrorKind::InvalidArgument, reason),
-        Refusal::Type(reason) => Error::new(ErrorKind::Type, reason),
-        Refusal::Stream(reason) => Error::new(ErrorKind::Protocol, reason),
-    }
-}
 
 /// Validates the output buffers for `cells` values of `total` bytes. Returns `None` if the host
 /// only asked for the size.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use nervix_batch::{Batch, Builder};
+use nervix_client::batch_error;
 use nervix_wire::types::RowSchema;
 
 use crate::arguments::{export, export_free, Offsets, Out, Shared, Values};
-use crate::batch::batch_error;
 
 export! {
     fn nx_batch_builder_new(

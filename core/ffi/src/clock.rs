@@ -6,9 +6,7 @@ use nervix_client::{Cancel, Session};
 use nervix_engine::{ClockEvent, ClockEventKind, DomainClock, Error};
 use nervix_wire::types::{DomainClockAttachmentEndReason, DomainClockObservedState};
 
-use crate::arguments::{
-    check_can_block, export, export_refcount, MaybeOut, MaybeOutBytes, Name, Out, Text,
-};
+use crate::arguments::{export, export_refcount, MaybeOut, MaybeOutBytes, Name, Out, Text};
 use crate::event::type_error;
 
 fn state_number(state: &DomainClockObservedState) -> i32 {
@@ -132,7 +130,6 @@ export! {
         (domain, domain_len): Name,
         out: Out<*mut DomainClock>,
     ) -> FfiResult {
-        check_can_block()?;
         out.put_shared(session.domain_clock(&domain.canonical())?.map(Arc::new))
     }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use nervix_batch::{infer_text, read_text, Batch, Consumed, DataError, InferredColumn, Options};
+use nervix_client::batch_error;
 use nervix_wire::types::RowSchema;
 use serde_json::{json, Value};
 
 use crate::arguments::{export, FfiResult, Out, Shared};
-use crate::batch::batch_error;
 use crate::text::TextObject;
 
 fn error_report(error: &DataError) -> Value {

@@ -1,6 +1,6 @@
 //! `nx_error` and its codes.
 
-use nervix_engine::Error;
+use nervix_engine::{single_line, Error};
 
 use crate::arguments::{export, export_free, MaybeOut, MaybeOutBytes, Text};
 
@@ -12,13 +12,7 @@ pub(crate) struct ErrorObject {
 impl ErrorObject {
     /// Collapses the message to a single line.
     pub(crate) fn new(mut error: Error) -> Self {
-        if error.message.contains(char::is_control) {
-            error.message = error
-                .message
-                .chars()
-                .map(|c| if c.is_control() { ' ' } else { c })
-                .collect();
-        }
+        error.message = single_line(&error.message);
         Self { error }
     }
 }

@@ -4,6 +4,7 @@ use std::ffi::c_void;
 use std::sync::Arc;
 
 use nervix_batch::Batch;
+use nervix_client::batch_error;
 use nervix_engine::{Error, ErrorKind, Event, EventKind};
 use nervix_wire::types::{
     FieldTypeShape, RowField, RowSchema, RowsSkippedCause, ScalarType, SubscriptionEndReason,
@@ -14,7 +15,7 @@ use crate::arguments::{
     export, export_refcount, fill, invalid, FfiResult, MaybeOut, MaybeOutBytes, Out, OutBuffer,
     OutBytes, Text,
 };
-use crate::batch::{batch_error, varlen_buffers};
+use crate::batch::varlen_buffers;
 use crate::schema;
 
 /// The memory limit for events that are concatenated into one batch.

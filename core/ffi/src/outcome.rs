@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use nervix_batch::Batch;
+use nervix_client::batch_error;
 use nervix_engine::{Error, ErrorKind, Outcome, StatementReport};
 use nervix_wire::types::{
     Cell, Diagnostic, OutcomeOrigin, RestoreMode, RestoreStepOutcome, RestoredDomain, RowSchema,
@@ -16,7 +17,6 @@ use nervix_wire::{
 use crate::arguments::{
     export, export_free, invalid, FfiResult, MaybeOut, MaybeOutBytes, Out, OutBytes, Text,
 };
-use crate::batch::batch_error;
 use crate::report::{impact, report};
 use crate::text::TextObject;
 

@@ -7,7 +7,7 @@ use nervix_client::{Cancel, Producer};
 use nervix_engine::{Error, SubmissionOutcome, SubmissionResult, Uncertainty};
 use nervix_wire::types::{ProcessingFailure, ProducerAdmission, SubmissionRefusal};
 
-use crate::arguments::{check_can_block, export, export_free, fill, Buffer, Out, OutBuffer, Text};
+use crate::arguments::{export, export_free, fill, Buffer, Out, OutBuffer, Text};
 use crate::endpoint::endpoint;
 use crate::event::type_error;
 
@@ -105,7 +105,6 @@ export! {
         capacity: usize,
         count: Out<usize>,
     ) -> FfiResult {
-        check_can_block()?;
         let pending = producer.pending()?;
         // SAFETY: a buffer that is not NULL has room for `capacity` values.
         let (submissions, resolved) = unsafe {
@@ -130,7 +129,6 @@ export! {
         submission: u64,
         out: Out<*mut SubmissionOutcome>,
     ) -> FfiResult {
-        check_can_block()?;
         match producer.release(submission)? {
             Some(outcome) => out.put_boxed(outcome),
             None => out.put(null_mut()),

@@ -6,7 +6,7 @@ use nervix_batch::Batch;
 use nervix_client::{Cancel, Clock, Session, Subscription};
 use nervix_engine::{ClockEvent, DomainClock, Event};
 
-use crate::arguments::{check_can_block, export, export_free, Name, Out};
+use crate::arguments::{export, export_free, Name, Out};
 use crate::event::join_rows;
 
 export! {
@@ -16,7 +16,6 @@ export! {
         generation: u64,
         out: Out<*mut Subscription>,
     ) -> FfiResult {
-        check_can_block()?;
         out.put_boxed(session.subscription(&name.canonical(), generation)?)
     }
 

@@ -535,7 +535,7 @@ impl Harness {
                 }
             }
             let frame = Frame::copy_from(&frame);
-            self.engine.input(self.time(), Input::Frame { conn, frame });
+            self.engine.input(self.time(), Input::decode(conn, &frame));
             self.take();
         }
         Ok(())
@@ -610,7 +610,7 @@ impl Harness {
             1 => {
                 let length = u.int_in_range(0..=40)?;
                 let frame = Frame::copy_from(u.bytes(length.min(u.len()))?);
-                self.engine.input(self.time(), Input::Frame { conn, frame });
+                self.engine.input(self.time(), Input::decode(conn, &frame));
             }
             2 | 3 if self.connections[&conn].used.is_empty() => {
                 for frame in [
@@ -618,7 +618,7 @@ impl Harness {
                     encode_server(&domains(&["d"])).unwrap(),
                 ] {
                     let frame = Frame::copy_from(&frame);
-                    self.engine.input(self.time(), Input::Frame { conn, frame });
+                    self.engine.input(self.time(), Input::decode(conn, &frame));
                 }
             }
             _ => self.server(u, conn)?,
@@ -671,7 +671,7 @@ fn harness(u: &mut Unstructured<'_>) -> Result<()> {
                 let frame = Frame::copy_from(&frame);
                 harness
                     .engine
-                    .input(harness.time(), Input::Frame { conn, frame });
+                    .input(harness.time(), Input::decode(conn, &frame));
                 harness.take();
             }
         }

@@ -7,7 +7,8 @@ use nervix_wire::types::TransactionPreviewIdentity;
 use super::archives::Archive;
 use super::outcomes::local;
 use crate::api::{
-    truncate_message, Disposition, Error, ErrorKind, Outcome, SentParams, SubscriptionId,
+    single_line, truncate_message, Disposition, Error, ErrorKind, Outcome, SentParams,
+    SubscriptionId,
 };
 use crate::statement::{Route, TransactionEffect};
 use crate::subscriptions::Subscriptions;
@@ -80,7 +81,7 @@ impl Failure {
             | Self::Error(kind, reason) => (kind, reason),
             Self::Outcome(outcome, _) => (ErrorKind::Rejected, outcome.message),
         };
-        (kind, truncate_message(reason).replace(['\n', '\r'], " "))
+        (kind, single_line(&truncate_message(reason)))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use nervix_engine::{ConnId, Input, Output};
 use nervix_wire::types::*;
-use nervix_wire::{decode_client, decode_server, Frame, Reassembler};
+use nervix_wire::{decode_client, Frame, Reassembler};
 
 use super::SEC;
 
@@ -315,11 +315,11 @@ impl Invariants {
     /// Records an input before the engine receives it.
     pub(crate) fn input(&mut self, input: &Input) {
         match input {
-            Input::Frame { conn, frame } => {
+            Input::Message { conn, message, .. } => {
                 let Some(conn_state) = self.conns.get_mut(conn) else {
                     return;
                 };
-                let Ok(message) = decode_server(frame) else {
+                let Ok(message) = (**message).clone() else {
                     return;
                 };
                 if !conn_state.has_received && !conn_state.is_ended {
@@ -352,7 +352,6 @@ impl Invariants {
                     self.record_reply(*conn, request, body);
                 }
             }
-            Input::Message { .. } => panic!("the tests bring frames"),
             Input::Archived { .. } => {}
             Input::Closed { conn, .. } => {
                 if let Some(conn_state) = self.conns.get_mut(conn) {

@@ -343,10 +343,7 @@ impl Harness {
     }
 
     pub(crate) fn frame(&mut self, conn: ConnId, frame: impl AsRef<[u8]>) {
-        let input = Input::Frame {
-            conn,
-            frame: Frame::copy_from(frame.as_ref()),
-        };
+        let input = Input::decode(conn, &Frame::copy_from(frame.as_ref()));
         self.watch.input(&input);
         self.engine.input(self.time(), input);
         self.pump();

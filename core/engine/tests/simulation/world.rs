@@ -590,10 +590,10 @@ impl World {
         }
         self.counts.frames_to_engine += 1;
         let message = decode_server(&Frame::copy_from(frame));
-        let input = Input::Frame {
+        let input = Input::decode(
             conn,
-            frame: Frame::copy_from(frame).in_dialect(self.links[&conn].dialect),
-        };
+            &Frame::copy_from(frame).in_dialect(self.links[&conn].dialect),
+        );
         let finished = self.links[&conn].finished;
         self.note(|| match &message {
             Ok(ServerMessage {

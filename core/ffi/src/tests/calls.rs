@@ -242,13 +242,12 @@ fn cancelled_token_fails_immediately() {
 
 // rule: B-5
 #[test]
-fn blocking_inside_runtime_fails() {
+fn call_does_not_depend_on_the_callers_runtime() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
     let (kind, message) = runtime.block_on(async { connect(SERVER, None, None, None, null()) });
-    assert_eq!(kind, INVALID_ARGUMENT);
-    assert!(message.contains("thread"), "{message}");
+    assert_eq!(kind, nervix_engine::ErrorKind::Connect as i32, "{message}");
 }
 
 #[test]
