@@ -194,22 +194,22 @@ impl Execution {
     pub(super) fn report(&self, failure: Failure) -> Result<Outcome, Error> {
         const RECOVER: &str = "execute the same execution again to learn its outcome";
         let reference = &self.reference;
-        let is_unsent = self.attempts == Attempts::Unsent;
         let is_definite = !self.attempts.may_have_run();
         let (kind, message) = match failure {
             failure if self.pending_backup().is_some() => describe_download_failure(failure),
             Failure::Stopped(kind, reason) => {
-                let effect = match is_unsent {
-                    true => "the command was not sent; execute the same execution again to run it"
-                        .to_owned(),
-                    false => {
-                        format!("the command may have happened or may still happen; {RECOVER}")
+                const RUN: &str = "execute the same execution again to run it";
+                let effect = match self.attempts {
+                    Attempts::Unsent => format!("the command was not sent; {RUN}"),
+                    Attempts::Refused if kind == ErrorKind::Cancelled => {
+                        format!("the command had no effect; {RUN}")
                     }
+                    _ => format!("the command may have happened or may still happen; {RECOVER}"),
                 };
                 (kind, format!("{reason}: {effect} (reference {reference})"))
             }
             // D-4 makes this uncertain even if every attempt so far was refused.
-            Failure::Unresolved(kind, reason) if is_unsent => {
+            Failure::Unresolved(kind, reason) if self.attempts == Attempts::Unsent => {
                 let reason = truncate_message(reason);
                 (kind, format!("the command was not sent: {reason}"))
             }

@@ -495,7 +495,7 @@ impl World {
             Err(error) => match error.kind {
                 ErrorKind::Uncertain => (false, &error.message),
                 ErrorKind::Cancelled | ErrorKind::Deadline => {
-                    (error.message.contains("was not sent"), &error.message)
+                    (!error.message.contains("may have happened"), &error.message)
                 }
                 _ => (true, &error.message),
             },
