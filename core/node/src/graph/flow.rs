@@ -549,7 +549,7 @@ impl Flow {
         if ingestor.suspended {
             return refuse(SubmissionRefusal::Suspended, SUSPENDED);
         }
-        let batch = ipc::read_batch(&ingestor.fields, &ingestor.schema, MAX_BATCH_ROWS, stream)
+        let batch = ipc::read_batch(&ingestor.schema, MAX_BATCH_ROWS, stream)
             .map_err(|defect| (refusal_for(defect.kind), defect.message))?;
         self.ledger.enqueue(Queued {
             producer: id,

@@ -289,8 +289,7 @@ impl World {
         stream: &[u8],
     ) -> Result<Published, String> {
         self.publish(now, domain, relay, |shape| {
-            ipc::read_batch(&shape.fields, &shape.schema, usize::MAX, stream)
-                .map_err(|defect| defect.message)
+            ipc::read_batch(&shape.schema, usize::MAX, stream).map_err(|defect| defect.message)
         })
     }
 

@@ -776,7 +776,7 @@ fn all_types_round_trip() {
             .unwrap()
             .fields;
         let schema = super::super::fields::arrow_schema(fields);
-        super::super::ipc::read_batch(fields, &schema, 10, &input).unwrap()
+        super::super::ipc::read_batch(&schema, 10, &input).unwrap()
     };
     let mut at = 0;
     for members in [2, 1] {

@@ -49,7 +49,7 @@ pub(crate) fn decode_batch(
         .schema(schema)
         .unwrap()
         .fields;
-    let batch = ipc::read_batch(fields, &arrow_schema(fields), 65_536, &received.batch).unwrap();
+    let batch = ipc::read_batch(&arrow_schema(fields), 65_536, &received.batch).unwrap();
     assert_eq!(batch.num_rows(), received.members as usize);
     batch
 }
