@@ -3,7 +3,8 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use serde_json::{json, Value};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::archive::contents;
 use crate::archive::spool::{Spool, SpoolWriter};
@@ -21,7 +22,7 @@ pub(crate) struct Backup {
     pub domains: Vec<DomainBackup>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct DomainBackup {
     pub name: String,
     /// The CREATE DOMAIN statement.
@@ -31,7 +32,33 @@ pub(crate) struct DomainBackup {
     pub time_rate: Option<f64>,
     /// The CREATE statements of its models, in dependency order.
     pub models: Vec<String>,
+    /// Stored beside the description, since each version is a part of the archive.
+    #[serde(skip)]
     pub resources: Vec<(String, Vec<Arc<ResourceVersion>>)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    format: String,
+    captured_at: i64,
+    /// Each user's name and the digest of their password.
+    users: Option<Vec<(String, [u8; 32])>>,
+    domains: usize,
+    /// The digest of each later entry: a domain's description, then its resource versions.
+    digests: Vec<[u8; 32]>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Description {
+    domain: DomainBackup,
+    resources: Vec<(String, Vec<VersionEntry>)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct VersionEntry {
+    number: u64,
+    created_at: i64,
+    created_by: String,
 }
 
 /// The size of a domain's sections in an archive.
@@ -42,33 +69,46 @@ pub(crate) struct Sections {
 }
 
 impl DomainBackup {
-    fn describe(&self) -> Value {
-        let resources: Vec<Value> = self
-            .resources
-            .iter()
-            .map(|(resource, versions)| {
-                let versions: Vec<Value> = versions
-                    .iter()
-                    .map(|version| {
-                        json!({
-                            "version": version.number,
-                            "created_at": version.created_at,
-                            "created_by": version.created_by,
-                        })
-                    })
-                    .collect();
-                json!({ "resource": resource, "versions": versions })
-            })
-            .collect();
-        json!({
-            "domain": self.name,
-            "create": self.create,
-            "running": self.running,
-            "start_version": self.start_version,
-            "time_rate": self.time_rate,
-            "models": self.models,
-            "resources": resources,
-        })
+    fn describe(&self) -> Vec<u8> {
+        let entry = |version: &Arc<ResourceVersion>| VersionEntry {
+            number: version.number,
+            created_at: version.created_at,
+            created_by: version.created_by.clone(),
+        };
+        let resources = self.resources.iter();
+        let description = Description {
+            domain: self.clone(),
+            resources: resources
+                .map(|(name, versions)| (name.clone(), versions.iter().map(entry).collect()))
+                .collect(),
+        };
+        // These types have no map keys or custom serializers that could fail.
+        serde_json::to_vec(&description).unwrap_or_default()
+    }
+
+    /// Reads a description and its resource versions from consecutive parts.
+    fn read(mut next_part: impl FnMut() -> Option<Spool>) -> Option<Self> {
+        let Description {
+            mut domain,
+            resources,
+        } = parse_json(&next_part()?)?;
+        for (name, entries) in resources {
+            let mut versions = Vec::new();
+            for entry in entries {
+                let archive = next_part()?;
+                versions.push(Arc::new(ResourceVersion {
+                    number: entry.number,
+                    // Upload identities are specific to a cluster.
+                    upload_identity: String::new(),
+                    contents: contents::read(&archive).ok()?,
+                    archive,
+                    created_at: entry.created_at,
+                    created_by: entry.created_by,
+                }));
+            }
+            domain.resources.push((name, versions));
+        }
+        Some(domain)
     }
 
     fn versions(&self) -> impl Iterator<Item = &Arc<ResourceVersion>> {
@@ -80,7 +120,7 @@ impl DomainBackup {
         versions.fold(
             Sections {
                 count: 1,
-                bytes: self.describe().to_string().len() as u64,
+                bytes: self.describe().len() as u64,
             },
             |sections, version| Sections {
                 count: sections.count + 1,
@@ -88,10 +128,6 @@ impl DomainBackup {
             },
         )
     }
-}
-
-fn hex(digest: &[u8; 32]) -> String {
-    blake3::Hash::from_bytes(*digest).to_hex().to_string()
 }
 
 fn append(
@@ -108,51 +144,36 @@ fn append(
 
 impl Backup {
     pub(crate) fn write(&self) -> io::Result<Spool> {
-        let mut parts = Vec::new();
-        for (number, domain) in self.domains.iter().enumerate() {
-            let text = domain.describe().to_string();
-            parts.push(json!({
-                "part": format!("{number}/domain.json"),
-                "bytes": text.len(),
-                "digest": hex(blake3::hash(text.as_bytes()).as_bytes()),
-            }));
-            parts.extend(domain.versions().enumerate().map(|(at, version)| {
-                json!({
-                    "part": format!("{number}/{at}.tar"),
-                    "bytes": version.archive.bytes,
-                    "digest": hex(&version.archive.digest),
-                })
-            }));
+        let mut digests = Vec::new();
+        for domain in &self.domains {
+            digests.push(blake3::hash(&domain.describe()).into());
+            digests.extend(domain.versions().map(|version| version.archive.digest));
         }
-        let users = self.users.as_ref().map(|users| {
-            let users = users.iter().map(|account| {
-                json!({ "user": account.user, "password": account.password.to_hex().as_str() })
-            });
-            users.collect::<Vec<Value>>()
-        });
-        let manifest = json!({
-            "format": FORMAT,
-            "captured_at": self.captured_at,
-            "scope": if users.is_some() { "cluster" } else { "domain" },
-            "users": users,
-            "domains": self.domains.len(),
-            "parts": parts,
-        })
-        .to_string();
+        let user = |account: &Account| (account.user.clone(), account.password.into());
+        let manifest = serde_json::to_vec(&Manifest {
+            format: FORMAT.to_owned(),
+            captured_at: self.captured_at,
+            users: self
+                .users
+                .as_ref()
+                .map(|users| users.iter().map(user).collect()),
+            domains: self.domains.len(),
+            digests,
+        })?;
         let mut tar = tar::Builder::new(SpoolWriter::new()?);
         append(
             &mut tar,
             MANIFEST,
             manifest.len() as u64,
-            manifest.as_bytes(),
+            manifest.as_slice(),
         )?;
         for (number, domain) in self.domains.iter().enumerate() {
-            let text = domain.describe().to_string();
+            let text = domain.describe();
             let path = format!("{number}/domain.json");
-            append(&mut tar, &path, text.len() as u64, text.as_bytes())?;
-            for (at, version) in domain.versions().enumerate() {
+            append(&mut tar, &path, text.len() as u64, text.as_slice())?;
+            for (index, version) in domain.versions().enumerate() {
                 let archive = &version.archive;
-                let path = format!("{number}/{at}.tar");
+                let path = format!("{number}/{index}.tar");
                 append(&mut tar, &path, archive.bytes, archive.reader())?;
             }
         }
@@ -169,87 +190,30 @@ impl Backup {
             io::copy(&mut entry, &mut part).ok()?;
             Some(part.finish())
         };
-        let manifest = &next()
-            .and_then(|part| parse_json(&part))
+        let manifest = next()
+            .and_then(|part| parse_json::<Manifest>(&part))
+            .filter(|manifest| manifest.format == FORMAT)
             .ok_or_else(foreign)?;
-        if manifest["format"] != FORMAT {
-            return Err(foreign());
-        }
-        let corrupt = || "the archive is damaged".to_owned();
-        let mut parts = manifest["parts"].as_array().ok_or_else(corrupt)?.iter();
-        let mut next_verified = || {
-            let part = next()?;
-            (parts.next()?["digest"] == hex(&part.digest).as_str()).then_some(part)
-        };
-        let mut domains = Vec::new();
-        for _ in 0..manifest["domains"].as_u64().ok_or_else(corrupt)? {
-            let description = next_verified()
-                .and_then(|part| parse_json(&part))
-                .ok_or_else(corrupt)?;
-            domains.push(parse_domain(&description, &mut next_verified).ok_or_else(corrupt)?);
-        }
-        let users = match manifest["users"].as_array() {
-            Some(users) => Some(
-                users
-                    .iter()
-                    .map(parse_account)
-                    .collect::<Option<_>>()
-                    .ok_or_else(corrupt)?,
-            ),
-            None => None,
+        let mut digests = manifest.digests.into_iter();
+        let mut next_verified = || next().filter(|part| digests.next() == Some(part.digest));
+        let domains = (0..manifest.domains)
+            .map(|_| DomainBackup::read(&mut next_verified))
+            .collect::<Option<_>>()
+            .ok_or("the archive is damaged")?;
+        let account = |(user, password): (String, [u8; 32])| Account {
+            user,
+            password: password.into(),
         };
         Ok(Self {
-            captured_at: manifest["captured_at"].as_i64().ok_or_else(corrupt)?,
-            users,
+            captured_at: manifest.captured_at,
+            users: manifest
+                .users
+                .map(|users| users.into_iter().map(account).collect()),
             domains,
         })
     }
 }
 
-fn parse_json(part: &Spool) -> Option<Value> {
+fn parse_json<T: DeserializeOwned>(part: &Spool) -> Option<T> {
     serde_json::from_reader(io::BufReader::new(part.reader())).ok()
-}
-
-fn parse_account(account: &Value) -> Option<Account> {
-    Some(Account {
-        user: account["user"].as_str()?.to_owned(),
-        password: blake3::Hash::from_hex(account["password"].as_str()?).ok()?,
-    })
-}
-
-fn parse_domain(
-    description: &Value,
-    part: &mut impl FnMut() -> Option<Spool>,
-) -> Option<DomainBackup> {
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let mut resources = Vec::new();
-    for resource in description["resources"].as_array()? {
-        let mut versions = Vec::new();
-        for version in resource["versions"].as_array()? {
-            let archive = part()?;
-            versions.push(Arc::new(ResourceVersion {
-                number: version["version"].as_u64()?,
-                // Upload identities are specific to a cluster.
-                upload_identity: String::new(),
-                contents: contents::read(&archive).ok()?,
-                archive,
-                created_at: version["created_at"].as_i64()?,
-                created_by: text(&version["created_by"])?,
-            }));
-        }
-        resources.push((text(&resource["resource"])?, versions));
-    }
-    Some(DomainBackup {
-        name: text(&description["domain"])?,
-        create: text(&description["create"])?,
-        running: description["running"].as_bool()?,
-        start_version: description["start_version"].as_u64()?,
-        time_rate: description["time_rate"].as_f64(),
-        models: description["models"]
-            .as_array()?
-            .iter()
-            .map(text)
-            .collect::<Option<_>>()?,
-        resources,
-    })
 }
