@@ -38,7 +38,7 @@ pub use dialect::{Dialect, Limits, ProtocolVersion};
 pub use frame::Frame;
 pub use rows::{encode_rows, CellRef, Cells, CheckedRows, ListIter, ListRef, Part, RowsFrame};
 pub use transfer::Reassembler;
-pub use violation::{EncodeError, Violation};
+pub use violation::{EncodeError, Violation, ViolationKind};
 
 /// The default maximum frame size, in bytes (F-3, F-6).
 pub const FRAME_LIMIT: usize = 4 * 1024 * 1024;

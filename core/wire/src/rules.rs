@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::hash::Hash;
 
 use crate::types;
-use crate::violation::Violation;
+use crate::violation::{Violation, ViolationKind};
 
 pub(crate) fn refused(location: &str, problem: &str) -> Violation {
-    Violation::new("F-4", format!("{location} {problem}"))
+    Violation::of_value(ViolationKind::Invalid, location, problem)
 }
 
 fn strictly_ascending<T: PartialOrd>(values: impl Iterator<Item = T> + Clone) -> bool {

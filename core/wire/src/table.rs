@@ -11,7 +11,7 @@ use crate::encoder::{Encoder, Offset, Value};
 use crate::frame::Frame;
 use crate::raw::{array, follow, string};
 use crate::rules::refused;
-use crate::violation::{EncodeError, Violation};
+use crate::violation::{EncodeError, Violation, ViolationKind};
 
 /// A value encoded as a table.
 pub(crate) trait Table: Sized {
@@ -138,7 +138,11 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
     pub(crate) fn undeclared_member<T>(&self, tag: u8) -> Result<T, Violation> {
         Err(match tag {
             0 => refused(self.name, "holds nothing"),
-            _ => refused(self.name, &format!("has the undeclared member {tag}")),
+            _ => Violation::of_value(
+                ViolationKind::UndeclaredMember,
+                self.name,
+                &format!("has the undeclared member {tag}"),
+            ),
         })
     }
 
@@ -148,7 +152,8 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
         let [number] = self.scalar::<u8, 1>()?.unwrap_or_default();
         match all.get(usize::from(number)) {
             Some(value) => Ok(*value),
-            None => Err(refused(
+            None => Err(Violation::of_value(
+                ViolationKind::UndeclaredValue,
                 self.name,
                 &format!("has the undeclared value {number}"),
             )),

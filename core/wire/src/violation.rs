@@ -9,6 +9,18 @@ use std::fmt;
 pub struct Violation {
     rule: &'static str,
     message: Cow<'static, str>,
+    kind: ViolationKind,
+    field: Option<Box<str>>,
+}
+
+/// What a server needs to know about a violation to choose its rejection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ViolationKind {
+    /// A union holds a member that this protocol version lacks.
+    UndeclaredMember,
+    /// An enum holds a value that this protocol version lacks.
+    UndeclaredValue,
+    Invalid,
 }
 
 impl Violation {
@@ -17,7 +29,27 @@ impl Violation {
         Self {
             rule,
             message: message.into(),
+            kind: ViolationKind::Invalid,
+            field: None,
         }
+    }
+
+    /// Creates a violation of F-4 by the value at `location`, which is `Table` or `Table.field`.
+    pub(crate) fn of_value(kind: ViolationKind, location: &str, problem: &str) -> Self {
+        Self {
+            kind,
+            field: location.split_once('.').map(|(_, field)| field.into()),
+            ..Self::new("F-4", format!("{location} {problem}"))
+        }
+    }
+
+    pub fn kind(&self) -> ViolationKind {
+        self.kind
+    }
+
+    /// Returns the field whose value was refused, if the violation is about one.
+    pub fn field(&self) -> Option<&str> {
+        self.field.as_deref()
     }
 
     /// Returns the violated rule: `F-3` for a malformed frame, `F-4` for a value, `F-7` for a

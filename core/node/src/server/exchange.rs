@@ -13,7 +13,7 @@ use nervix_wire::types::{
     ServerBody, SubscribeDisposition, SubscribeOutcome, SubscriptionRefusal, SubscriptionRefused,
     TransactionOperation, UnsubscribeDisposition, UnsubscribeOutcome,
 };
-use nervix_wire::{Dialect, Frame, Violation};
+use nervix_wire::{Dialect, Frame, Violation, ViolationKind};
 use tokio::sync::{mpsc, Notify};
 use tokio::task::JoinSet;
 
@@ -533,20 +533,14 @@ fn order(request: &ClientRequest) -> RequestQueue {
     }
 }
 
-/// Builds the rejection of a request that has an id but cannot be decoded. The violation's message
-/// starts with `Table.field`.
+/// Builds the rejection of a request that has an id but cannot be decoded.
 fn reject_malformed(violation: &Violation) -> RequestRejected {
-    let message = violation.message();
-    let path = message.split(' ').next().unwrap_or_default();
-    let field = path.split_once('.').map(|(_, field)| field);
-    let rejection = if message.contains("undeclared member") {
-        RequestRejection::UnsupportedRequest
-    } else if message.contains("undeclared value") {
-        RequestRejection::UnsupportedValue
-    } else {
-        RequestRejection::InvalidRequest
+    let rejection = match violation.kind() {
+        ViolationKind::UndeclaredMember => RequestRejection::UnsupportedRequest,
+        ViolationKind::UndeclaredValue => RequestRejection::UnsupportedValue,
+        ViolationKind::Invalid => RequestRejection::InvalidRequest,
     };
-    rejected(rejection, field, message)
+    rejected(rejection, violation.field(), violation.message())
 }
 
 async fn process(
