@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import struct
 from contextlib import closing
 from itertools import zip_longest
 from pathlib import Path
+from typing import Any
 
+from nervix_ffi import Timestamp
 from nervix_ffi.conformance._checks import Report, Settings, check
 from nervix_ffi.conformance._clock import probe_clock
 from nervix_ffi.conformance._io import probe_io
@@ -51,11 +54,28 @@ def drive_scenario(name: str, node: LoopbackNode, uri: str) -> Report:
                 _act_on_cue(node, line)
 
 
+def scenario_rows() -> list[dict[str, Any]]:
+    """Read ``rows.json``, which has floats as their bits, bytes in hex and times as nanoseconds."""
+
+    def decode(value: dict[str, Any]) -> object:
+        if "bits" in value:
+            bits = bytes.fromhex(value["bits"])
+            return struct.unpack(">f" if len(bits) == 4 else ">d", bits)[0]
+        if "hex" in value:
+            return bytes.fromhex(value["hex"])
+        return value | {"at": Timestamp(value["at"])}
+
+    rows: list[dict[str, Any]] = json.loads(
+        (SCENARIOS / "rows.json").read_bytes(), object_hook=decode
+    )
+    return rows
+
+
 def _act_on_cue(node: LoopbackNode, line: str) -> None:
     match line.split():
         case ["SUBSCRIBED"]:
-            for row in json.loads((SCENARIOS / "rows.json").read_bytes()):
-                node.control("publish", domain=DOMAIN, relay=SETTINGS["RELAY"], rows=[row])
+            for row in scenario_rows():
+                node.publish(SETTINGS["RELAY"], [row], domain=DOMAIN)
         case ["TICK", _, "generation=1", _]:
             for statement in ("STOP;", "START AT '2031-01-01T00:00:00Z' TIME RATE 4.0;"):
                 node.control("execute", domain=DOMAIN, statement=statement)

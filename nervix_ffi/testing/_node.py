@@ -306,9 +306,7 @@ class LoopbackNode:
             {"domain": domain.lower(), "relay": relay.lower()}
         )
         schema = batch_schema(self._request("GET", action)["fields"])
-        return self._request(
-            "POST", action, to_batch(schema, data, cast).ipc, "application/vnd.apache.arrow.stream"
-        )
+        return self._request("POST", action, to_batch(schema, data, cast).ipc)
 
     def control(self, action: str, /, **body: object) -> dict[str, Any]:
         """Send a request to the control endpoint and return its JSON reply.
@@ -395,7 +393,6 @@ class LoopbackNode:
         method: str,
         action: str,
         body: bytes | memoryview | None = None,
-        content: str = "application/json",
     ) -> dict[str, Any]:
         host = self._control.hostname or "127.0.0.1"
         connection = http.client.HTTPConnection(
@@ -406,7 +403,6 @@ class LoopbackNode:
                 method,
                 f"{self._control.path.rstrip('/')}/{action}",
                 body,
-                {"Content-Type": content},
             )
             response = connection.getresponse()
             data, status = response.read(), response.status

@@ -18,11 +18,12 @@ import pytest
 import nervix_ffi
 from nervix_ffi import Rows
 from nervix_ffi._results.events import events_to_table
+from nervix_ffi.conformance._scenarios import scenario_rows
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.columns import Columns
 from tests.benchmarks.support import timed
 from tests.conformance.probes import golden
-from tests.support import TIMEOUT_S, counts
+from tests.support import TIMEOUT_S, counts, flood
 
 #: Events per sample and rows per event. A session buffers at most 32 MiB of unread events.
 EVENTS, BATCH = 30, 256
@@ -37,7 +38,7 @@ START;
 
 def wide_rows() -> list[dict[str, Any]]:
     """Return rows of the conformance scenario, all in one branch."""
-    rows = golden.read_rows("rows")
+    rows = scenario_rows()
     return [{**rows[index % len(rows)], "id": index, "tenant": "acme"} for index in range(BATCH)]
 
 
@@ -58,7 +59,7 @@ class Source(NamedTuple):
         self, rows: list[dict[str, Any]], times: int
     ) -> tuple[nervix_ffi.Rows, Callable[[], object]]:
         """Return an event and a function that replays it. It is encoded only once."""
-        self.node.control("publish", domain="conformance", relay=self.relay, rows=rows)
+        self.node.publish(self.relay, rows, domain="conformance")
         event = self.subscription.next(timeout=TIMEOUT_S)
         assert isinstance(event, Rows)
         frame = base64.b64encode(event.frame).decode("ascii")
@@ -68,9 +69,7 @@ class Source(NamedTuple):
         )
 
     def publish(self) -> None:
-        self.node.control(
-            "flood", domain="conformance", relay=self.relay, rows=self.rows, times=EVENTS
-        )
+        flood(self.node, self.relay, self.rows, EVENTS, "conformance")
 
     def take(self) -> list[Rows]:
         events = [self.subscription.next(timeout=TIMEOUT_S) for _ in range(EVENTS)]

@@ -24,9 +24,7 @@ def test_latency_under_flood(compare: Callable[..., None], size: str, percentile
         connect(node) as session,
         session.subscribe("readings") as subscription,
     ):
-        node.control(
-            "publish", domain=DOMAIN, relay="readings", rows=[reading(1, "x" * (SIZES[size] - 248))]
-        )
+        node.publish("readings", [reading(1, "x" * (SIZES[size] - 248))], domain=DOMAIN)
         event = subscription.next(timeout=TIMEOUT_S)
         assert isinstance(event, nervix_ffi.Rows)
         frame = base64.b64encode(event.frame).decode("ascii")

@@ -29,7 +29,7 @@ def rows(node: LoopbackNode, usable: nervix_ffi.Session) -> Iterator[Rows]:
     """An event with two rows of one branch."""
     with usable.subscribe("sites") as subscription:
         data = [{"id": 1, "site": "a", "secret": "x"}, {"id": 2, "site": "a", "secret": "y"}]
-        node.control("publish", domain=DOMAIN, relay="sites", rows=data)
+        node.publish("sites", data, domain=DOMAIN)
         event = next_event(subscription)
         assert isinstance(event, Rows)
         yield event
@@ -257,9 +257,7 @@ def test_closed_session(node: LoopbackNode) -> None:
     session = connect(node)
     execution = session.prepare("SHOW CLUSTER STATUS;")
     subscription = session.subscribe("sites")
-    node.control(
-        "publish", domain=DOMAIN, relay="sites", rows=[{"id": 1, "site": "a", "secret": "x"}]
-    )
+    node.publish("sites", [{"id": 1, "site": "a", "secret": "x"}], domain=DOMAIN)
     event = next_event(subscription)
     session.close()
     session.close()

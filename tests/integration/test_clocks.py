@@ -672,11 +672,10 @@ def test_domain_time_filter_opened_before_start() -> None:
     """
 
     def timed(node: LoopbackNode, *times: tuple[int, int]) -> None:
-        node.control(
-            "publish",
+        node.publish(
+            "times",
+            [{"id": number, "at": nervix_ffi.Timestamp(at)} for number, at in times],
             domain=DOMAIN,
-            relay="times",
-            rows=[{"id": number, "at": at} for number, at in times],
         )
 
     with LoopbackNode(load=graph, options=["--frozen-time"]) as node, connect(node) as session:

@@ -23,7 +23,7 @@ from tests.support.values import (
     cases,
     from_arrow,
     from_python,
-    to_json,
+    to_table,
     without_payload,
 )
 
@@ -157,11 +157,8 @@ def test_rows_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Cas
                 field.nullable,
                 field.sensitive,
             )
-        rows = [
-            {field.name: to_json(field.kind, row[field.name]) for field in case.fields}
-            for row in case.rows
-        ]
-        node.control("publish", domain="lab", relay=f"r{number}", rows=rows)
+        rows = to_table(case.fields, case.rows)
+        node.publish(f"r{number}", rows, domain="lab")
         by_id = {row["id"]: row for row in case.rows}
         seen: list[int] = []
         while len(seen) < len(case.rows):
@@ -190,15 +187,7 @@ def test_arrow_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Ca
     )
     session.execute(f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;", timeout=TIMEOUT_S)
     source = session.subscribe(f"r{number}", name="first")
-    node.control(
-        "publish",
-        domain="lab",
-        relay=f"r{number}",
-        rows=[
-            {field.name: to_json(field.kind, row[field.name]) for field in fields}
-            for row in case.rows
-        ],
-    )
+    node.publish(f"r{number}", to_table(fields, case.rows), domain="lab")
     event = next_event(source)
     assert isinstance(event, Rows)
     batch = event.to_arrow()

@@ -95,7 +95,7 @@ def test_filters_are_independent(node: LoopbackNode, session: nervix_ffi.Session
         session.subscribe("readings") as every,
     ):
         rows = [reading(number, "x" if number % 2 else "y") for number in range(6)]
-        node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
+        node.publish("readings", rows, domain=DOMAIN)
         assert read_ids(some, 2) == [3, 5]
         assert read_ids(every, 6) == [0, 1, 2, 3, 4, 5]
 
@@ -111,8 +111,9 @@ def test_clock_filter_before_start(node: LoopbackNode, session: nervix_ffi.Sessi
         session.execute(statement, timeout=TIMEOUT_S)
     with session.subscribe("times", where="at < now()") as past:
         session.execute("START;", timeout=TIMEOUT_S)
-        rows = [{"id": 1, "at": 0}, {"id": 2, "at": (1 << 63) - 1}, {"id": 3, "at": 5}]
-        node.control("publish", domain="later", relay="times", rows=rows)
+        times = enumerate([0, (1 << 63) - 1, 5], start=1)
+        rows = [{"id": number, "at": nervix_ffi.Timestamp(time)} for number, time in times]
+        node.publish("times", rows, domain="later")
         assert read_ids(past, 2) == [1, 3]
 
 
@@ -185,9 +186,7 @@ def test_delete_after_refused_restoration_sends_nothing(
     # The name is reusable, and the deleted subscription is not restored.
     with session.subscribe("sites", name="kept") as other:
         assert counts(node)["subscriptions"] == 1
-        node.control(
-            "publish", domain=DOMAIN, relay="sites", rows=[{"id": 9, "site": "a", "secret": "b"}]
-        )
+        node.publish("sites", [{"id": 9, "site": "a", "secret": "b"}], domain=DOMAIN)
         assert read_ids(other, 1) == [9]
 
 
@@ -299,9 +298,7 @@ def test_resubscribe_after_schema_change(node: LoopbackNode, session: nervix_ffi
     assert last.reason == EndReason.RELAY_CHANGED
     with session.subscribe("readings", name="kept") as again:
         assert again.schema.names == ("id", "value", "note", "extra")
-        node.control(
-            "publish", domain=DOMAIN, relay="readings", rows=[{**reading(2), "extra": "new"}]
-        )
+        node.publish("readings", [{**reading(2), "extra": "new"}], domain=DOMAIN)
         after = next_event(again)
     assert isinstance(before, Rows)
     assert isinstance(after, Rows)
@@ -329,12 +326,7 @@ def test_dropped_rows_are_counted(node: LoopbackNode, session: nervix_ffi.Sessio
     total = 40_000
     subscription = session.subscribe("readings", delivery="DROPPING")
     reader = BackgroundCall(lambda: account(subscription, total))
-    node.control(
-        "publish",
-        domain=DOMAIN,
-        relay="readings",
-        rows=[reading(number) for number in range(total)],
-    )
+    node.publish("readings", [reading(number) for number in range(total)], domain=DOMAIN)
     read, lost = reader.result()
     assert lost > 0
     assert len(read) + lost == total
@@ -359,7 +351,7 @@ def flood(node: LoopbackNode) -> None:
     """Publish about 30 MiB of rows."""
     rows: list[Any] = [reading(number, "x" * 10_000) for number in range(100)]
     for _ in range(50):
-        node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
+        node.publish("readings", rows, domain=DOMAIN)
 
 
 @pytest.mark.rule("C-7", "S-8", "B-7")
@@ -371,9 +363,7 @@ def test_overflow_is_isolated(node: LoopbackNode, session: nervix_ffi.Session) -
     # The client kept reading the connection, and unsubscribed after the overflow.
     wait(node, frames={"in": {"UnsubscribeRequest": 1}})
     assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
-    node.control(
-        "publish", domain=DOMAIN, relay="sites", rows=[{"id": 5, "site": "a", "secret": "b"}]
-    )
+    node.publish("sites", [{"id": 5, "site": "a", "secret": "b"}], domain=DOMAIN)
     events = [session.next_event(timeout=TIMEOUT_S) for _ in range(2)]
     overflow = next(event for event in events if event.subscription == "idle")
     assert is_gap(overflow, EventKind.CONSUMER_OVERFLOW)
@@ -427,7 +417,7 @@ def test_small_events_are_queued(node: LoopbackNode, session: nervix_ffi.Session
 def test_one_frame_near_the_limit_fits(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     note = "x" * (3 << 20)
     with session.subscribe("readings") as subscription:
-        node.control("publish", domain=DOMAIN, relay="readings", rows=[reading(1, note)])
+        node.publish("readings", [reading(1, note)], domain=DOMAIN)
         event = next_event(subscription)
     assert isinstance(event, Rows)
     assert len(event.frame) > 3 << 20
@@ -452,7 +442,7 @@ def test_blocking_subscription_applies_backpressure(
         def fill() -> None:
             for batch in range(batches):
                 rows: list[Any] = [reading(batch * size + row, "x" * 4000) for row in range(size)]
-                node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
+                node.publish("readings", rows, domain=DOMAIN)
 
         publisher = BackgroundCall(fill)
         wait(node, blocked_publications=1)

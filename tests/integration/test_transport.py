@@ -162,11 +162,10 @@ def test_multipart_reply(
     assert "lab" in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
     with session.subscribe("sites", name="s") as subscription:
         assert subscription.schema.names == ("id", "site", "secret")
-        node.control(
-            "publish",
+        node.publish(
+            "sites",
+            [{"id": number, "site": "a", "secret": "b"} for number in range(3)],
             domain="lab",
-            relay="sites",
-            rows=[{"id": number, "site": "a", "secret": "b"} for number in range(3)],
         )
         assert read_ids(subscription, 3) == [0, 1, 2]
     assert counts(node)["sessions"]["opened"] == 1

@@ -11,7 +11,7 @@ from nervix_ffi import Rows
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.stress.memory import SLACK, rss_bytes
-from tests.support import DOMAIN, GRAPH, STRESS_SEED, TIMEOUT_S, connect, is_gap, reading
+from tests.support import DOMAIN, GRAPH, STRESS_SEED, TIMEOUT_S, connect, flood, is_gap, reading
 from tests.support.programs import run_python
 
 EVENTS = 40_000 if STRESS_SEED is None else 1_000_000
@@ -31,7 +31,7 @@ def measure() -> tuple[int, int]:
 
         def read(count: int) -> None:
             for _ in range(count // ROUND):
-                node.control("flood", domain=DOMAIN, relay="readings", rows=rows, times=ROUND)
+                flood(node, "readings", rows, ROUND)
                 for turn in range(ROUND):
                     event = subscription.next(timeout=TIMEOUT_S)
                     assert isinstance(event, Rows), event
@@ -115,7 +115,7 @@ def test_objects_are_freed_in_every_order() -> None:
             session = connect(node)
             execution = session.prepare("SHOW CLUSTER STATUS;")
             subscription = session.subscribe("readings")
-            node.control("publish", domain=DOMAIN, relay="readings", rows=[reading(1, "note")])
+            node.publish("readings", [reading(1, "note")], domain=DOMAIN)
             event = subscription.next(timeout=TIMEOUT_S)
             assert isinstance(event, Rows)
             view, column, batch = event.frame, event.column("id"), event.to_arrow()

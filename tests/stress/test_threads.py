@@ -44,7 +44,7 @@ def test_concurrent_use(node: LoopbackNode, seed: int) -> None:
     def publish() -> None:
         rows = [reading(number, "n" * 100) for number in range(10)]
         while not stop.is_set():
-            node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
+            node.publish("readings", rows, domain=DOMAIN)
 
     publishing = BackgroundCall(publish)
     output, errors = finish(process)
@@ -65,7 +65,7 @@ def test_concurrent_use(node: LoopbackNode, seed: int) -> None:
 def publish_when_open(process: subprocess.Popen[str], node: LoopbackNode) -> None:
     """Wait until the program has opened its handles, then publish a row."""
     expect_line(process, "OPEN")
-    node.control("publish", domain=DOMAIN, relay="readings", rows=[reading(1, "x")])
+    node.publish("readings", [reading(1, "x")], domain=DOMAIN)
     assert process.stdin is not None
     process.stdin.write("\n")
     process.stdin.flush()

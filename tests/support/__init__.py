@@ -13,6 +13,8 @@ from typing import Any, Generic, TypeVar
 import pytest
 
 import nervix_ffi
+from nervix_ffi._data.batch import to_batch
+from nervix_ffi._data.schema import batch_schema
 from nervix_ffi.enums import ClockEventKind, EventKind
 from nervix_ffi.testing import LoopbackNode
 
@@ -80,7 +82,14 @@ def reading(number: int, note: str = "") -> dict[str, Any]:
 
 def publish(node: LoopbackNode, *ids: int, relay: str = "readings") -> None:
     """Publish rows of `readings` as one batch."""
-    node.control("publish", domain=DOMAIN, relay=relay, rows=[reading(number) for number in ids])
+    node.publish(relay, [reading(number) for number in ids], domain=DOMAIN)
+
+
+def flood(node: LoopbackNode, relay: str, data: Any, times: int, domain: str = DOMAIN) -> None:
+    """Publish the same batch repeatedly, at the node's full speed."""
+    action = f"publish?domain={domain}&relay={relay}"
+    batch = to_batch(batch_schema(node._request("GET", action)["fields"]), data, False)
+    node._request("POST", f"{action}&times={times}", batch.ipc)
 
 
 def wait(node: LoopbackNode, **conditions: Any) -> dict[str, Any]:

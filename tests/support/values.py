@@ -181,17 +181,25 @@ def cases(draw: st.DrawFn) -> Case:
     return Case(fields, key, rows)
 
 
-def to_json(kind: Kind, value: Any) -> Any:
-    """Convert a canonical value to JSON for the control endpoint."""
-    if value is None:
-        return None
-    if kind.element is not None:
-        return [to_json(kind.element, element) for element in value]
-    if kind.name in ("F32", "F64"):
-        return {"bits": f"{value:08x}" if kind.name == "F32" else f"{value:016x}"}
-    if kind.name == "BYTES":
-        return {"hex": value.hex()}
-    return value
+def to_arrow(kind: Kind, values: list[Any]) -> pa.Array:
+    """Build an array of canonical values, keeping every bit of a float."""
+
+    def storage(kind: Kind) -> Kind:
+        if kind.element is not None:
+            return kind._replace(element=storage(kind.element))
+        return Kind({"F32": "U32", "F64": "U64", "DATETIME": "I64"}.get(kind.name, kind.name))
+
+    return pa.array(values, storage(kind).arrow()).view(kind.arrow())
+
+
+def to_table(fields: list[Field], rows: list[dict[str, Any]]) -> pa.Table:
+    """Build a table of canonical rows."""
+    return pa.table(
+        {
+            field.name: to_arrow(field.kind, [row.get(field.name) for row in rows])
+            for field in fields
+        }
+    )
 
 
 def from_python(kind: Kind, value: Any) -> Any:

@@ -1,4 +1,4 @@
-//! The node must reject published IPC or JSON, or accept as many rows as the client would decode.
+//! The node must reject a published stream, or accept as many rows as the client would decode.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -90,7 +90,7 @@ fn generate(u: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The first byte selects a generated stream, a raw stream or JSON.
+/// The first byte selects a generated stream or a raw one.
 pub fn run(data: &[u8]) {
     let Some((kind, rest)) = data.split_first() else {
         return;
@@ -99,11 +99,8 @@ pub fn run(data: &[u8]) {
         0..=100 => {
             let _ = generate(&mut Unstructured::new(rest));
         }
-        101..=200 => {
-            publish(rest);
-        }
         _ => {
-            let _ = RELAY.with_borrow_mut(|relay| relay.publish_json(rest));
+            publish(rest);
         }
     }
 }

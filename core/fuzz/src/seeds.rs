@@ -187,15 +187,6 @@ fn published() -> Vec<Vec<u8>> {
         let stream = stream(&publish::schema(), number, &bytes(number, 4096));
         seeds.push(tagged(150, &[&stream]));
     }
-    let json = concat!(
-        r#"{"a":255,"b":-128,"c":65535,"d":null,"e":18446744073709551615,"#,
-        r#""f":{"bits":"7f7fffff"},"g":1.5,"h":true,
-        "i":"h\u00e9llo","j":{"hex":"00ff"},"k":9223372036854775807,"#,
-        r#""l":["x"],"m":[[1,2],[3,4]],"n":[[true,false,true]]}"#,
-    );
-    for text in [json.to_owned(), format!("[{json},{json}]"), "[]".to_owned()] {
-        seeds.push(tagged(255, &[text.as_bytes()]));
-    }
     seeds
 }
 

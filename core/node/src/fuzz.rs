@@ -85,13 +85,6 @@ impl Relay {
         let published = self.world.publish_ipc(NOW, DOMAIN, RELAY, stream)?;
         Ok(published.rows)
     }
-
-    /// Publishes JSON rows and returns their count.
-    pub fn publish_json(&mut self, text: &[u8]) -> Result<u64, String> {
-        let rows = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        let published = self.world.publish_json(NOW, DOMAIN, RELAY, &rows)?;
-        Ok(published.rows)
-    }
 }
 
 /// An in-process cluster of three nodes, which serves until dropped.

@@ -14,6 +14,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.probes import golden
+from tests.support.scenarios import scenario_table
 
 HERE = Path(__file__).resolve().parent
 INCLUDE = HERE.parents[2] / "include"
@@ -136,7 +137,7 @@ def run_host(command: list[str]) -> tuple[int, str, str]:
 
     def publish(node: LoopbackNode) -> None:
         for batch in golden.batches("rows"):
-            node.control("publish", domain="conformance", relay="typed_rows", rows=batch)
+            node.publish("typed_rows", scenario_table("rows", batch), domain="conformance")
 
     return run(command, load, "SUBSCRIBED", publish)
 

@@ -21,7 +21,7 @@ ROWS = [{"item": "lamp", "cents": 4200}]
 def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session: Any) -> None:
     execution = session.prepare("CREATE SUBSCRIPTION watch TO sales;")
     outcome = execution.run()
-    node.control("publish", domain="shop", relay="sales", rows=ROWS)
+    node.publish("sales", ROWS, domain="shop")
     event = session.next_event()
     session.use("simulation")
     begin_elsewhere = session.prepare("BEGIN;")
@@ -95,7 +95,7 @@ def test_reads_outlast_an_outage(
     session.execute("CREATE SUBSCRIPTION watch TO sales;")
     with session.open_consumer("ledger") as ledger:
         session.run_script("USE simulation; ATTACH DOMAIN CLOCK;")
-        node.control("publish", domain="shop", relay="sales", rows=ROWS)
+        node.publish("sales", ROWS, domain="shop")
         for read in (session.next_event, session.next_clock_event, lambda: ledger.next().ack()):
             outages.value = 3
             monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 3600)

@@ -170,7 +170,7 @@ def test_rerun_of_changed_upload_fails(session: Any, tmp_path: Path) -> None:
 def test_events(nervix: Any, node: LoopbackNode, session: Any) -> None:
     session.run_script("CREATE RELAY spare SCHEMA sale UNBRANCHED;")
     session.execute("CREATE SUBSCRIPTION watch TO spare WHERE input.item = $1;", ["lamp"])
-    node.control("publish", domain="shop", relay="spare", rows=ROWS)
+    node.publish("spare", ROWS, domain="shop")
     assert session.next_event().rows() == ROWS[:1]
     node.control("refuse_subscribe", message="not now", refusal="NameInUse")
     node.control("cut")
@@ -400,7 +400,7 @@ def test_ctrl_c(node: LoopbackNode, session: Any) -> None:
         threading.Thread(target=interrupt).start()
         with pytest.raises(KeyboardInterrupt):
             ledger.next()
-        node.control("publish", domain="shop", relay="sales", rows=ROWS)
+        node.publish("sales", ROWS, domain="shop")
         with ledger.next(timeout=TIMEOUT_S) as delivery:
             assert delivery.rows() == ROWS
 

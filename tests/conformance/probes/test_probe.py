@@ -16,6 +16,7 @@ from nervix_ffi.conformance._scenarios import DOMAIN, PROBES, SETTINGS, drive_sc
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.probes import golden
 from tests.support.programs import run_python
+from tests.support.scenarios import scenario_table
 
 Capture = pytest.CaptureFixture[str]
 
@@ -68,7 +69,7 @@ def test_rows_probe_on_other_relays(name: str) -> None:
             report.append(line)
             if line == "SUBSCRIBED":
                 for batch in batches:
-                    node.control("publish", domain=DOMAIN, relay=relay, rows=batch)
+                    node.publish(relay, scenario_table(name, batch), domain=DOMAIN)
     assert report == golden.expected_report(name).splitlines()
 
 

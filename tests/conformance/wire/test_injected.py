@@ -221,9 +221,7 @@ def test_rows_after_end_are_ignored(node: LoopbackNode) -> None:
             rows_frame("s", subscription.generation, [[cell("StringCell", value="of no schema")]]),
         )
         assert isinstance(next_event(subscription), nervix_ffi.SubscriptionEnded)
-        node.control(
-            "publish", domain=DOMAIN, relay="sites", rows=[{"id": 7, "site": "a", "secret": "b"}]
-        )
+        node.publish("sites", [{"id": 7, "site": "a", "secret": "b"}], domain=DOMAIN)
         assert read_ids(other, 1) == [7]
         with pytest.raises(nervix_ffi.DeadlineError):
             session.next_event(timeout=0.05)

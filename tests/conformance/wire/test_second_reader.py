@@ -23,6 +23,7 @@ from tests.support import (
     next_event,
     wait,
 )
+from tests.support.scenarios import scenario_table
 from tests.support.tap import DATA, END_STREAM, HEADERS, PREFACE, Tap, http2_frames
 
 
@@ -163,7 +164,7 @@ def test_rows_match_scenario(name: str) -> None:
         session.subscribe(scenario.relay) as subscription,
     ):
         for batch in golden.batches(name):
-            node.control("publish", domain="conformance", relay=scenario.relay, rows=batch)
+            node.publish(scenario.relay, scenario_table(name, batch), domain="conformance")
             event = next_event(subscription)
             assert isinstance(event, Rows)
             kind, body = reader.server(bytes(event.frame))

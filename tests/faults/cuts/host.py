@@ -398,9 +398,7 @@ class Host:
         while True:
             self.news += 1
             number = self.base + self.news
-            self.node.control(
-                "publish", domain=self.domain, relay="news", rows=[{"id": number, "note": "news"}]
-            )
+            self.node.publish("news", [{"id": number, "note": "news"}], domain=self.domain)
             self.history.published.append(number)
             before = self.history.resources["news"].gaps
             while self.history.resources["news"].gaps == before:

@@ -326,7 +326,7 @@ def test_loss_counts_add_up(node: LoopbackNode) -> None:
         with pytest.raises(DeadlineError):
             subscription.next(timeout=0)
         wait(node, subscriptions=1, frames={"in": {"SubscribeRequest": 2}})
-        node.control("publish", domain=DOMAIN, relay="readings", rows=[reading(9)])
+        node.publish("readings", [reading(9)], domain=DOMAIN)
         assert row_ids(next_event(subscription)) == [9]
 
 

@@ -56,9 +56,7 @@ def test_interrupt_in_next_event(reader: str) -> None:
         process = start_python(program("faults/interrupt_read"), node.uri, reader)
         interrupt(process, reader)
         expect_line(process, "AGAIN")
-        node.control(
-            "publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}]
-        )
+        node.publish("readings", [{"id": 1, "value": None, "note": "x"}], domain="lab")
         assert finish(process) == ("[{'id': 1, 'value': None, 'note': 'x'}]\n", "")
 
 
@@ -79,9 +77,7 @@ def test_handled_signal_does_not_abort_call() -> None:
         for _ in range(5):
             process.send_signal(signal.SIGUSR1)
             expect_line(process, "HANDLED")
-        node.control(
-            "publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}]
-        )
+        node.publish("readings", [{"id": 1, "value": None, "note": "x"}], domain="lab")
         expect_line(process, "1 10")
         assert finish(process) == ("", "")
         executed = counts(node)["executed"]
@@ -161,16 +157,12 @@ def test_fork_closes_inherited_handles() -> None:
     with LoopbackNode(load=GRAPH) as node:
         process = start_python(program("faults/fork_handles"), node.uri)
         expect_line(process, "READY")
-        node.control(
-            "publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}]
-        )
+        node.publish("readings", [{"id": 1, "value": None, "note": "x"}], domain="lab")
         assert process.stdin is not None
         process.stdin.write("\n")
         process.stdin.flush()
         expect_line(process, "CHILD")
-        node.control(
-            "publish", domain="lab", relay="readings", rows=[{"id": 2, "value": None, "note": "y"}]
-        )
+        node.publish("readings", [{"id": 2, "value": None, "note": "y"}], domain="lab")
         expect_line(process, "CHILD DONE")
         expect_line(process, "PARENT 0")
         assert finish(process) == ("", "")

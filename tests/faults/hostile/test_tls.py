@@ -79,7 +79,7 @@ def test_tls_session_survives_redirects_and_cuts(ca: CertificateAuthority) -> No
             node_rows = [
                 {"id": number, "value": None, "note": "x" * 50_000} for number in range(4, 10)
             ]
-            cluster.control("publish", domain=DOMAIN, relay="readings", rows=node_rows)
+            cluster.publish("readings", node_rows, domain=DOMAIN)
             assert read_ids(subscription, 6) == list(range(4, 10))
             for how in ("close", "abort", "goaway"):
                 before = counts(cluster)["sessions"]["opened"]

@@ -344,7 +344,7 @@ class Scenario:
         wait(self.node, held={"exactly": 1})
 
     def publish(self, number: int) -> None:
-        self.node.control("publish", domain=self.domain, relay="news", rows=self.rows(number))
+        self.node.publish("news", self.rows(number), domain=self.domain)
 
     def executed(self, execution: nervix_ffi.Execution) -> int:
         return count_executions(self.node, execution.reference)

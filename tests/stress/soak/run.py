@@ -150,7 +150,7 @@ class Soak:
             if self._publishing.wait(0.02):
                 return
             row = {"id": number, "value": None if number % 2 else number, "note": f"row {number}"}
-            self.node.control("publish", domain=DOMAIN, relay=RELAY, rows=[row])
+            self.node.publish(RELAY, [row], domain=DOMAIN)
 
     def _watch(self, workers: list[Worker]) -> None:
         begin = time.monotonic()

@@ -133,12 +133,6 @@ pub(crate) struct Cluster {
     stops: Notify,
 }
 
-/// Rows to publish.
-pub(crate) enum Rows<'a> {
-    Json(&'a serde_json::Value),
-    Ipc(&'a [u8]),
-}
-
 /// The result of a subscribe request.
 pub(crate) struct Subscribed {
     pub outcome: SubscribeOutcome,
@@ -810,7 +804,7 @@ impl Cluster {
         self: &Arc<Self>,
         domain: &str,
         relay: &str,
-        rows: Rows<'_>,
+        stream: &[u8],
     ) -> Result<u64, String> {
         let publish_lock = self
             .publish_locks
@@ -821,10 +815,7 @@ impl Cluster {
         let _guard = publish_lock.lock().await;
         let (published, mut routes) = self.update(|state| {
             let now = Now(state.clock.now());
-            let published: Published = match rows {
-                Rows::Json(value) => state.world.publish_json(now, domain, relay, value)?,
-                Rows::Ipc(stream) => state.world.publish_ipc(now, domain, relay, stream)?,
-            };
+            let published: Published = state.world.publish_ipc(now, domain, relay, stream)?;
             let routes: Vec<Option<Route>> = published
                 .deliveries
                 .iter()

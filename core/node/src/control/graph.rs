@@ -4,23 +4,7 @@ use serde::Deserialize;
 use serde_json::{json, Value};
 
 use super::{bad_request, parameter, Body, Control, ControlError, Result};
-use crate::cluster::Rows;
 use crate::graph::Disposition;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PublishBody {
-    domain: String,
-    relay: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct FloodBody {
-    domain: String,
-    relay: String,
-    times: u64,
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -56,40 +40,14 @@ impl Control {
         Ok(json!({ "fields": fields }))
     }
 
-    pub(super) async fn publish_arrow(&self, query: &str, stream: &[u8]) -> Result<Value> {
-        let (domain, relay) = (parameter(query, "domain")?, parameter(query, "relay")?);
-        let rows = self
-            .cluster
-            .publish(&domain, &relay, Rows::Ipc(stream))
-            .await?;
-        Ok(json!({ "rows": rows }))
-    }
-
-    pub(super) async fn publish(&self, mut body: Body) -> Result<Value> {
-        let rows = body.take_raw("rows");
-        let PublishBody { domain, relay } = body.parse()?;
-        let rows = rows?;
-        let rows = self
-            .cluster
-            .publish(&domain, &relay, Rows::Json(&rows))
-            .await?;
-        Ok(json!({ "rows": rows }))
-    }
-
-    pub(super) async fn flood(&self, mut body: Body) -> Result<Value> {
-        let rows = body.take_raw("rows");
-        let FloodBody {
-            domain,
-            relay,
-            times,
-        } = body.parse()?;
-        let rows = rows?;
+    /// Publishes an Arrow IPC stream, once or `times` times.
+    pub(super) async fn publish(&self, query: &str, stream: &[u8]) -> Result<Value> {
+        let domain = parameter(query, "domain")?;
+        let relay = parameter(query, "relay")?;
+        let times = parameter(query, "times").map_or(Ok(1), |times| times.parse::<u64>());
         let mut published = 0_u64;
-        for _ in 0..times {
-            let rows = self
-                .cluster
-                .publish(&domain, &relay, Rows::Json(&rows))
-                .await?;
+        for _ in 0..times.map_err(|error| format!("`times`: {error}"))? {
+            let rows = self.cluster.publish(&domain, &relay, stream).await?;
             published = published.saturating_add(rows);
         }
         Ok(json!({ "rows": published }))

@@ -150,23 +150,17 @@ impl Control {
     }
 
     async fn post(&self, path: &str, request: Request<Incoming>) -> Result<Value> {
-        let is_arrow = request
-            .headers()
-            .get("content-type")
-            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/vnd.apache.arrow"));
         let query = request.uri().query().unwrap_or_default().to_owned();
         let body = Limited::new(request.into_body(), MAX_BODY_BYTES)
             .collect()
             .await
             .map_err(|error| format!("the body cannot be read: {error}"))?
             .to_bytes();
-        if path == "publish" && is_arrow {
-            return self.publish_arrow(&query, &body).await;
+        if path == "publish" {
+            return self.publish(&query, &body).await;
         }
         let body = Body::from_json(&body)?;
         match path {
-            "publish" => self.publish(body).await,
-            "flood" => self.flood(body).await,
             "execute" => self.execute(body),
             "remove_domain" => self.remove_domain(body),
             "expire" => self.expire(body),

@@ -26,7 +26,6 @@ mod flow;
 mod ids;
 mod ingest;
 mod ipc;
-mod json;
 mod ledger;
 mod program;
 mod relay;
@@ -266,21 +265,8 @@ impl World {
             .any(|domain| domain.remove_reader(id))
     }
 
-    /// Publishes a JSON row or array of rows as one batch. This bypasses the ingestors, so the
+    /// Publishes a canonical Arrow IPC stream as one batch. This bypasses the ingestors, so the
     /// domain need not be running.
-    pub(crate) fn publish_json(
-        &mut self,
-        now: Now,
-        domain: &str,
-        relay: &str,
-        rows: &serde_json::Value,
-    ) -> Result<Published, String> {
-        self.publish(now, domain, relay, |shape| {
-            json::to_batch(&shape.fields, &shape.schema, rows)
-        })
-    }
-
-    /// Publishes one canonical Arrow IPC stream as one batch.
     pub(crate) fn publish_ipc(
         &mut self,
         now: Now,

@@ -480,10 +480,12 @@ async fn control_endpoint_needs_its_token() {
         &format!("{}/", &token[1..]),
         &format!("{}/", other.control().1),
     ] {
-        let (status, _) = node.http("POST", &format!("{prefix}execute"), &body).await;
+        let (status, _) = node
+            .http("POST", &format!("{prefix}execute"), body.as_bytes())
+            .await;
         assert_eq!(status, 403);
         assert_eq!(
-            node.http("GET", &format!("{prefix}health"), "").await.0,
+            node.http("GET", &format!("{prefix}health"), b"").await.0,
             403
         );
     }
@@ -572,7 +574,7 @@ async fn control_reports_invalid_body(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &[]).await;
     for (action, body, complaint) in [
         ("nothing", json!({}), "no action"),
-        ("publish", json!({"domain": "d"}), "`relay`"),
+        ("publish?domain=d", json!({}), "`relay`"),
         ("cut", json!({"how": "gently"}), "gently"),
         (
             "cut",
@@ -607,16 +609,7 @@ async fn unknown_field_prevents_action(protocol: ProtocolVersion) {
         .with_endpoints("SEQUENTIAL")
         .await;
     let mut session = Session::open_ready(&node.address(0)).await;
-    let rows = json!([{"n": 1}]);
     for (action, mut body) in [
-        (
-            "publish",
-            json!({"domain": "d", "relay": "r", "rows": rows}),
-        ),
-        (
-            "flood",
-            json!({"domain": "d", "relay": "r", "rows": rows, "times": 2}),
-        ),
         ("execute", json!({"statement": "CREATE UNPACED DOMAIN e;"})),
         ("cut", json!({})),
         ("cut", json!({"direction": "in"})),

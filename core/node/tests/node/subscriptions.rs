@@ -9,6 +9,7 @@ use nervix_wire::types::{
 use nervix_wire::{CellRef, Part, ProtocolVersion};
 use serde_json::json;
 
+use crate::support::batches::rows;
 use crate::support::{subscribe, Node, Session};
 
 /// Frames of rows that a lane holds.
@@ -67,10 +68,6 @@ async fn numbers(
     numbers
 }
 
-fn rows(numbers: std::ops::Range<u32>) -> serde_json::Value {
-    numbers.map(|n| json!({ "n": n })).collect()
-}
-
 // rule: S-2, S-3, R-1
 async fn rows_follow_reply_in_bounded_frames(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &[]).await.with_relay().await;
@@ -84,13 +81,8 @@ async fn rows_follow_reply_in_bounded_frames(protocol: ProtocolVersion) {
         ("x", 1)
     );
     assert_eq!((opened.domain.as_str(), opened.relay.as_str()), ("d", "r"));
-    let published = node
-        .post(
-            "publish",
-            json!({"domain": "d", "relay": "r", "rows": rows(0..600)}),
-        )
-        .await;
-    assert_eq!(published["rows"], 600);
+    let published = node.publish(&rows(0..600), 1).await;
+    assert_eq!(published, 600);
     assert_eq!(
         numbers(&mut session, &opened, 600).await,
         (0..600).collect::<Vec<_>>()
@@ -192,11 +184,7 @@ async fn dropping_counts_lost_rows(protocol: ProtocolVersion) {
         .subscribe("CREATE SUBSCRIPTION x TO r DROPPING;")
         .await;
     let (times, batch) = (400, 256);
-    node.post(
-        "flood",
-        json!({"domain": "d", "relay": "r", "rows": rows(0..batch), "times": times}),
-    )
-    .await;
+    node.publish(&rows(0..batch), times).await;
     // The flood finished without a reader. Drain the queued rows, then one final row.
     let (mut received, mut lost_rows) = (0, 0);
     while received + lost_rows < u64::from(times * batch) {
@@ -220,22 +208,16 @@ async fn blocking_applies_backpressure(protocol: ProtocolVersion) {
     let opened = session
         .subscribe("CREATE SUBSCRIPTION x TO r BLOCKING;")
         .await;
-    let (times, batch) = (400_usize, 256_u32);
+    let (times, batch) = (400, 256);
     let flood = tokio::spawn({
         let node = node.clone();
-        async move {
-            node.post(
-                "flood",
-                json!({"domain": "d", "relay": "r", "rows": rows(0..batch), "times": times}),
-            )
-            .await
-        }
+        async move { node.publish(&rows(0..batch), times).await }
     });
     node.wait(json!({"blocked_publications": 1})).await;
     // Other requests continue while the rows wait.
-    let received = numbers(&mut session, &opened, times * batch as usize).await;
-    assert_eq!(received.len(), times * batch as usize);
-    assert_eq!(flood.await.unwrap()["rows"], times * batch as usize);
+    let received = numbers(&mut session, &opened, (times * batch) as usize).await;
+    assert_eq!(received.len(), (times * batch) as usize);
+    assert_eq!(flood.await.unwrap(), u64::from(times * batch));
 }
 
 // rule: S-9
@@ -247,17 +229,11 @@ async fn session_end_unblocks_relay(protocol: ProtocolVersion) {
         .await;
     let flood = tokio::spawn({
         let node = node.clone();
-        async move {
-            node.post(
-                "flood",
-                json!({"domain": "d", "relay": "r", "rows": rows(0..256), "times": 400}),
-            )
-            .await
-        }
+        async move { node.publish(&rows(0..256), 400).await }
     });
     node.wait(json!({"blocked_publications": 1})).await;
     node.post("cut", json!({})).await;
-    assert_eq!(flood.await.unwrap()["rows"], 256 * 400);
+    assert_eq!(flood.await.unwrap(), 256 * 400);
     node.wait(json!({"sessions": 0, "subscriptions": 0, "blocked_publications": 0}))
         .await;
 }

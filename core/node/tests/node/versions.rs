@@ -1,16 +1,20 @@
 //! Wire-level tests of the differences between protocol versions.
 
+use std::sync::Arc;
+
+use arrow_array::{ArrayRef, DurationNanosecondArray, Int64Array, StringArray};
 use nervix_wire::types::{
     BackupDownloadPart, ClientMessage, ClientRequest, CommandDisposition, DomainStatus, ErrorClass,
-    ModelKind, NoticeKind, ReplyBody, RequestRejection, ServerBody, StateInspectionPage,
-    StateInspectionRefused, StateInspectionRejection, StateInspectionResult, SubscribeDisposition,
-    SubscribeRequest, SubscriptionRefusal, UploadDisposition, UploadFailure, UploadPart,
+    ModelKind, NoticeKind, ReplyBody, RequestRejection, ScalarType, ServerBody,
+    StateInspectionPage, StateInspectionRefused, StateInspectionRejection, StateInspectionResult,
+    SubscribeDisposition, SubscribeRequest, SubscriptionRefusal, UploadDisposition, UploadFailure,
+    UploadPart,
 };
 use nervix_wire::{decode_state_rows, Frame, Limits, ProtocolVersion};
 use serde_json::json;
 
 use crate::support::archives::{begin, download, tar, upload, upload_start};
-use crate::support::{call_with, command, subscribe, CallEnd, Node, Session};
+use crate::support::{batches, call_with, command, subscribe, CallEnd, Node, Session};
 
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 
@@ -58,12 +62,7 @@ async fn session_keeps_initial_limits() {
     assert_eq!(before.command(show_request).await.message, schema);
     let mut after = Session::open_ready(&node.address(0)).await;
     after.subscribe("CREATE SUBSCRIPTION s TO r;").await;
-    let rows: Vec<_> = (0..100).map(|n| json!({ "n": n })).collect();
-    node.post(
-        "publish",
-        json!({"domain": "d", "relay": "r", "rows": rows}),
-    )
-    .await;
+    node.publish(&batches::rows(0..100), 1).await;
     let (mut rows, mut frames) = (0, 0);
     while rows < 100 {
         if let ServerBody::SubscriptionRows(batch) = after.event().await {
@@ -286,8 +285,7 @@ async fn stop_drains_batches_in_flight() {
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
-    let rows = json!({"domain": "d", "relay": "r", "rows": [{"n": 1}]});
-    node.post("publish", rows).await;
+    node.publish(&batches::rows([1]), 1).await;
     let mut watcher = Session::open_ready(&node.address(0)).await;
     let mut stop_session = Session::open_ready(&node.address(0)).await;
     let stop = ClientRequest::CommandRequest(command(Some("d"), "STOP;"));
@@ -364,8 +362,7 @@ async fn failed_rows_emit_notice() {
         BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE \
          ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;";
     node.execute(Some("d"), &[emitter]).await;
-    let rows = json!({"domain": "d", "relay": "r", "rows": [{"n": 0}]});
-    node.post("publish", rows).await;
+    node.publish(&batches::rows([0]), 1).await;
     let notice = session
         .event_where(|event| match event {
             ServerBody::ServerNotice(notice) => Some(notice),
@@ -459,20 +456,20 @@ async fn materialized_state_is_paged() {
     let mut session = Session::open_ready(&node.address(0)).await;
     let (_, empty) = show_state(&mut session, "").await;
     assert_eq!(page(empty).counts.rows, 0);
-    let row = |desk: &str, amount: i64| {
-        json!({
-            "desk": desk,
-            "amount": amount,
-            "held": 5_400_000_000_000_i64,
-            "code": "x",
-        })
-    };
-    let rows = [row("fx", 1), row("fx", 12), row("eq", 3)];
-    node.post(
-        "publish",
-        json!({"domain": "d", "relay": "r", "rows": rows}),
-    )
-    .await;
+    let fields = [
+        batches::field("desk", batches::scalar(ScalarType::String)),
+        batches::nullable("amount", batches::scalar(ScalarType::I64)),
+        batches::field("held", batches::scalar(ScalarType::Duration)),
+        batches::field("code", batches::scalar(ScalarType::String)),
+    ];
+    let columns: Vec<ArrayRef> = vec![
+        Arc::new(StringArray::from(vec!["fx", "fx", "eq"])),
+        Arc::new(Int64Array::from(vec![1, 12, 3])),
+        Arc::new(DurationNanosecondArray::from(vec![5_400_000_000_000; 3])),
+        Arc::new(StringArray::from(vec!["x"; 3])),
+    ];
+    let rows = batches::stream(&fields, columns);
+    node.publish(&rows, 1).await;
     let (text, all) = show_state(&mut session, "").await;
     let fx = concat!(
         r#"{"branch":{"desk":"fx"},"#,
@@ -497,11 +494,7 @@ async fn materialized_state_is_paged() {
     let rest = format!("LIMIT 1 AFTER '{token}'");
     let (_, last) = show_state(&mut session, &rest).await;
     assert_eq!(page(last).continuation, None);
-    node.post(
-        "publish",
-        json!({"domain": "d", "relay": "r", "rows": rows}),
-    )
-    .await;
+    node.publish(&rows, 1).await;
     for (clauses, reason) in [
         (rest.as_str(), StateInspectionRejection::StaleContinuation),
         ("FOR UNBRANCHED", StateInspectionRejection::InvalidSelection),

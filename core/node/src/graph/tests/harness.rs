@@ -7,7 +7,7 @@ use nervix_wire::types::{
 };
 
 use super::super::fields::{arrow_schema, wire_fields};
-use super::super::{ipc, json, ConsumerId, Effect, Opener, ProducerId, Tag};
+use super::super::{ipc, ConsumerId, Effect, Opener, ProducerId, Tag};
 use super::*;
 
 pub(crate) const MS: i64 = 1_000_000;

@@ -12,6 +12,7 @@ mod completion;
 mod consumers;
 mod filters;
 mod harness;
+mod json;
 mod producers;
 mod publishing;
 mod statements;

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde_json::{json, Map, Value as Json};
 
 use super::super::fields::arrow_schema;
-use super::super::json as json_rows;
+use super::json as json_rows;
 use super::*;
 use crate::plexus::ast::{Field, FieldType, Model, Name, Scalar, Schema};
 use crate::plexus::Span;

@@ -108,8 +108,21 @@ impl Node {
 
     pub(crate) async fn try_post(&self, action: &str, body: Value) -> (u16, Value) {
         let (_, token) = self.control();
-        self.http("POST", &format!("{token}/{action}"), &body.to_string())
-            .await
+        self.http(
+            "POST",
+            &format!("{token}/{action}"),
+            body.to_string().as_bytes(),
+        )
+        .await
+    }
+
+    /// Publishes a stream to the relay `r` of the domain `d`, and returns the number of rows.
+    pub(crate) async fn publish(&self, stream: &[u8], times: u32) -> u64 {
+        let (_, token) = self.control();
+        let path = format!("{token}/publish?domain=d&relay=r&times={times}");
+        let (status, answer) = self.http("POST", &path, stream).await;
+        assert_eq!(status, 200, "{answer}");
+        answer["rows"].as_u64().unwrap()
     }
 
     pub(crate) async fn counts(&self) -> Value {
@@ -118,7 +131,7 @@ impl Node {
 
     pub(crate) async fn get(&self, path: &str) -> Value {
         let (_, token) = self.control();
-        let (status, answer) = self.http("GET", &format!("{token}/{path}"), "").await;
+        let (status, answer) = self.http("GET", &format!("{token}/{path}"), b"").await;
         assert_eq!(status, 200);
         answer
     }
@@ -132,15 +145,16 @@ impl Node {
             .unwrap()
     }
 
-    pub(crate) async fn http(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
+    pub(crate) async fn http(&self, method: &str, path: &str, body: &[u8]) -> (u16, Value) {
         let (address, _) = self.control();
         let request = format!(
             "{method} /{path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\
-             content-length: {}\r\n\r\n{body}",
+             content-length: {}\r\n\r\n",
             body.len()
         );
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
+        stream.write_all(body).await.unwrap();
         let mut answer = Vec::new();
         timeout(TIMEOUT, stream.read_to_end(&mut answer))
             .await

@@ -15,7 +15,8 @@ use arrow_buffer::{NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::SchemaRef;
 use serde_json::{Map, Number, Value};
 
-use super::fields::{field_hint, fixed_size, item_field, UTC};
+use crate::graph::fields::{field_hint, fixed_size, item_field, UTC};
+use crate::graph::{Now, Published, World};
 use crate::plexus::ast::{Field, FieldType, Scalar};
 
 /// A cell or list element, with its row number.
@@ -31,6 +32,21 @@ enum Content<'a> {
     Null,
     /// An element of a null fixed list.
     Padding,
+}
+
+impl World {
+    /// Publishes a JSON row or array of rows as one batch.
+    pub(crate) fn publish_json(
+        &mut self,
+        now: Now,
+        domain: &str,
+        relay: &str,
+        rows: &Value,
+    ) -> Result<Published, String> {
+        self.publish(now, domain, relay, |shape| {
+            to_batch(&shape.fields, &shape.schema, rows)
+        })
+    }
 }
 
 /// The rows as one batch; `rows` is an array of objects, or one object.
