@@ -51,11 +51,11 @@ impl Write for SpoolWriter {
 
 impl Spool {
     /// Returns an independent reader for a byte range.
-    pub(crate) fn part(&self, at: u64, bytes: u64) -> SpoolReader<'_> {
+    pub(crate) fn part(&self, offset: u64, bytes: u64) -> SpoolReader<'_> {
         SpoolReader {
             file: &self.file,
-            at,
-            end: at.saturating_add(bytes).min(self.bytes),
+            offset,
+            end: offset.saturating_add(bytes).min(self.bytes),
         }
     }
 
@@ -66,19 +66,19 @@ impl Spool {
 
 pub(crate) struct SpoolReader<'a> {
     file: &'a File,
-    at: u64,
+    offset: u64,
     end: u64,
 }
 
 impl Read for SpoolReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let remaining = usize::try_from(self.end.saturating_sub(self.at)).unwrap_or(usize::MAX);
+        let remaining = usize::try_from(self.end.saturating_sub(self.offset)).unwrap_or(usize::MAX);
         let room = remaining.min(buffer.len());
         let Some(buffer) = buffer.get_mut(..room) else {
             return Ok(0);
         };
-        let read = crate::platform::read_at(self.file, buffer, self.at)?;
-        self.at = self.at.saturating_add(read as u64);
+        let read = crate::platform::read_at(self.file, buffer, self.offset)?;
+        self.offset = self.offset.saturating_add(read as u64);
         Ok(read)
     }
 }

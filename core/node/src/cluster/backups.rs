@@ -218,7 +218,8 @@ impl Cluster {
     /// Returns the archive for a reference, or the reply that refuses its download.
     pub(crate) fn retained_backup(
         &self,
-        (node, protocol): (usize, ProtocolVersion),
+        node: usize,
+        protocol: ProtocolVersion,
         user: &str,
         reference: &str,
     ) -> Result<Arc<Spool>, BackupDownloadPart> {

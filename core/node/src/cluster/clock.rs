@@ -29,14 +29,14 @@ impl Clock {
 
     /// Resumes from the frozen time.
     pub(crate) fn unfreeze(&mut self) {
-        if let Some(at) = self.frozen_at.take() {
-            self.offset = at.saturating_sub(system_time_nanos());
+        if let Some(frozen_at) = self.frozen_at.take() {
+            self.offset = frozen_at.saturating_sub(system_time_nanos());
         }
     }
 
     pub(crate) fn advance(&mut self, nanos: i64) {
         match &mut self.frozen_at {
-            Some(at) => *at = at.saturating_add(nanos),
+            Some(frozen_at) => *frozen_at = frozen_at.saturating_add(nanos),
             None => self.offset = self.offset.saturating_add(nanos),
         }
     }

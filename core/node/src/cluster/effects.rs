@@ -172,17 +172,17 @@ impl Cluster {
     /// Adjusts the clock and processes elapsed deadlines in order. Returns `(now, frozen)`.
     pub(crate) fn with_clock(self: &Arc<Self>, change: impl FnOnce(&mut Clock)) -> (i64, bool) {
         self.update(|state| {
-            let mut at = Now(state.clock.now());
+            let mut reached = Now(state.clock.now());
             change(&mut state.clock);
             // The driver's sleep was measured on the old clock.
             state.deadline = None;
             let end = Now(state.clock.now());
             for _ in 0..MAX_CLOCK_STEPS {
-                let Some(due) = state.world.next_deadline(at).filter(|due| *due <= end) else {
+                let Some(due) = state.world.next_deadline(reached).filter(|due| *due <= end) else {
                     break;
                 };
-                at = at.max(due);
-                state.world.advance(at);
+                reached = reached.max(due);
+                state.world.advance(reached);
                 self.collect(state);
             }
             state.world.advance(end);

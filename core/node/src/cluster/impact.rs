@@ -130,20 +130,32 @@ fn describe_operation(
     use TransactionOperation as Op;
     let model = |node: &NodeRef| format!("kind={:?} name={}", node.kind, node.name).to_lowercase();
     match operation {
-        Op::CreateConfigurationOperation(it) => {
-            ("CREATE_CONFIGURATION", model(&it.node), Some("CREATED"))
+        Op::CreateConfigurationOperation(operation) => (
+            "CREATE_CONFIGURATION",
+            model(&operation.node),
+            Some("CREATED"),
+        ),
+        Op::AlterConfigurationOperation(operation) => (
+            "ALTER_CONFIGURATION",
+            model(&operation.node),
+            Some("CHANGED"),
+        ),
+        Op::DropConfigurationOperation(operation) => (
+            "DROP_CONFIGURATION",
+            model(&operation.node),
+            Some("DROPPED"),
+        ),
+        Op::CreateResourceOperation(operation) => (
+            "CREATE_RESOURCE",
+            format!("resource={}", operation.resource),
+            None,
+        ),
+        Op::StartDomainOperation(operation) => {
+            ("START_DOMAIN", format!("domain={}", operation.domain), None)
         }
-        Op::AlterConfigurationOperation(it) => {
-            ("ALTER_CONFIGURATION", model(&it.node), Some("CHANGED"))
+        Op::StopDomainOperation(operation) => {
+            ("STOP_DOMAIN", format!("domain={}", operation.domain), None)
         }
-        Op::DropConfigurationOperation(it) => {
-            ("DROP_CONFIGURATION", model(&it.node), Some("DROPPED"))
-        }
-        Op::CreateResourceOperation(it) => {
-            ("CREATE_RESOURCE", format!("resource={}", it.resource), None)
-        }
-        Op::StartDomainOperation(it) => ("START_DOMAIN", format!("domain={}", it.domain), None),
-        Op::StopDomainOperation(it) => ("STOP_DOMAIN", format!("domain={}", it.domain), None),
         other => ("OTHER", format!("{other:?}"), None),
     }
 }
@@ -174,37 +186,37 @@ fn effects(operation: Option<(u64, &TransactionOperation)>) -> ImpactEffects {
     };
     let operations = vec![number];
     let transition = match operation {
-        TransactionOperation::CreateConfigurationOperation(it) => {
-            let node = it.node.clone();
+        TransactionOperation::CreateConfigurationOperation(operation) => {
+            let node = operation.node.clone();
             ConfigurationTransition::ConfigurationCreated(ConfigurationCreated { node })
         }
-        TransactionOperation::AlterConfigurationOperation(it) => {
-            let node = it.node.clone();
+        TransactionOperation::AlterConfigurationOperation(operation) => {
+            let node = operation.node.clone();
             ConfigurationTransition::ConfigurationChanged(ConfigurationChanged { node })
         }
-        TransactionOperation::DropConfigurationOperation(it) => {
-            let node = it.node.clone();
+        TransactionOperation::DropConfigurationOperation(operation) => {
+            let node = operation.node.clone();
             ConfigurationTransition::ConfigurationDropped(ConfigurationDropped { node })
         }
-        TransactionOperation::StartDomainOperation(it) => {
+        TransactionOperation::StartDomainOperation(operation) => {
             effects.lifecycle = Unread::from(vec![DomainLifecycleImpact {
-                domain: it.domain.clone(),
+                domain: operation.domain.clone(),
                 action: DomainLifecycleAction::Start,
                 operations,
             }]);
             return effects;
         }
-        TransactionOperation::StopDomainOperation(it) => {
+        TransactionOperation::StopDomainOperation(operation) => {
             effects.lifecycle = Unread::from(vec![DomainLifecycleImpact {
-                domain: it.domain.clone(),
+                domain: operation.domain.clone(),
                 action: DomainLifecycleAction::Stop,
                 operations,
             }]);
             return effects;
         }
-        TransactionOperation::CreateResourceOperation(it) => {
+        TransactionOperation::CreateResourceOperation(operation) => {
             effects.resource_catalog.push(ResourceCatalogImpact {
-                resource: it.resource.clone(),
+                resource: operation.resource.clone(),
                 action: ResourceCatalogAction::Create,
                 operations,
             });

@@ -43,14 +43,24 @@ pub(crate) async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), Stri
                 }
             }
         };
-        result.map_err(|(at, message)| {
-            format_error(path, &text, statement.start.saturating_add(at), &message)
+        result.map_err(|(offset, message)| {
+            format_error(
+                path,
+                &text,
+                statement.start.saturating_add(offset),
+                &message,
+            )
         })?;
     }
     Ok(())
 }
 
-fn format_error(path: &Path, text: &str, at: usize, message: &str) -> String {
-    let line = text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+fn format_error(path: &Path, text: &str, offset: usize, message: &str) -> String {
+    let line = text
+        .bytes()
+        .take(offset)
+        .filter(|byte| *byte == b'\n')
+        .count()
+        + 1;
     format!("{}:{line}: {message}", path.display())
 }

@@ -395,8 +395,8 @@ impl Cluster {
     /// Marks a node as running or stopped. Stopping the leader leaves the cluster leaderless.
     pub(crate) fn set_running(&self, node: usize, running: bool) {
         let mut state = self.state.lock();
-        if let Some(entry) = state.nodes.get_mut(node) {
-            entry.running = running;
+        if let Some(member) = state.nodes.get_mut(node) {
+            member.running = running;
         }
         if !running {
             state.backups.retain(|_, backup| backup.node != node);
@@ -939,7 +939,7 @@ fn refuse_subscription(
 
 /// Builds the outcome for a statement that is not allowed in this request.
 fn refuse_statement(reference: &str, statement: &Statement<'_>, message: String) -> CommandOutcome {
-    let offset = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
+    let offset = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
     let span = SourceSpan {
         start: offset(statement.start),
         end: offset(statement.start.saturating_add(statement.text.len())),

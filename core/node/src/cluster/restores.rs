@@ -257,22 +257,22 @@ impl Cluster {
             }
         });
         // Apply nothing if any step is known to fail.
-        let conflict = steps.iter().enumerate().find_map(|(at, step)| {
+        let conflict = steps.iter().enumerate().find_map(|(index, step)| {
             let obstacle = self.find_conflict(state, *step, existing_user)?;
-            Some((at, obstacle))
+            Some((index, obstacle))
         });
-        let refused_at = conflict.as_ref().map(|(at, _)| *at);
+        let refused_at = conflict.as_ref().map(|(index, _)| *index);
         let mut result = conflict.map_or(Ok(()), |(_, message)| Err(message));
         let mut reports = Vec::new();
-        for (at, step) in steps.iter().enumerate() {
-            let outcome = if refused_at == Some(at) {
+        for (index, step) in steps.iter().enumerate() {
+            let outcome = if refused_at == Some(index) {
                 RestoreStepOutcome::Failed
             } else if result.is_err() {
                 RestoreStepOutcome::NotAttempted
             } else if dry_run {
                 RestoreStepOutcome::Planned
             } else {
-                result = if failing_step == Some(number(at + 1)) {
+                result = if failing_step == Some(number(index + 1)) {
                     Err("failure injected by the control endpoint".to_owned())
                 } else {
                     self.apply(state, *step, existing_user)

@@ -284,7 +284,7 @@ impl Transactions {
         self.all.retain(|_, transaction| {
             transaction
                 .finished_at
-                .is_none_or(|at| now.saturating_sub(at) <= retention)
+                .is_none_or(|ended_at| now.saturating_sub(ended_at) <= retention)
         });
     }
 

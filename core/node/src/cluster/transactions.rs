@@ -462,7 +462,10 @@ impl Cluster {
             return Step::failed("the session holds no transaction");
         };
         let queued = &transaction.operations;
-        let bytes: usize = queued.iter().map(|entry| entry.statement.len()).sum();
+        let bytes: usize = queued
+            .iter()
+            .map(|operation| operation.statement.len())
+            .sum();
         if queued.len() >= MAX_OPERATIONS || bytes.saturating_add(text.len()) > MAX_TEXT_BYTES {
             return Step::failed(format!(
                 "a transaction holds at most {MAX_OPERATIONS} statements and 1 MiB of text"

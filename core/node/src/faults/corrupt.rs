@@ -96,9 +96,9 @@ pub(crate) fn corrupt(
         Corruption::Identifier => put(&mut bytes, 4, b"NXXX"),
         Corruption::RootOffset => put(&mut bytes, 0, &0xffff_fff0_u32.to_le_bytes()),
         Corruption::InnerOffset => locate(&bytes, &[], BODY)
-            .and_then(|at| put(&mut bytes, at, &0x7fff_fff0_u32.to_le_bytes())),
+            .and_then(|offset| put(&mut bytes, offset, &0x7fff_fff0_u32.to_le_bytes())),
         Corruption::Vtable => {
-            root(&bytes).and_then(|at| put(&mut bytes, at, &i32::MAX.to_le_bytes()))
+            root(&bytes).and_then(|offset| put(&mut bytes, offset, &i32::MAX.to_le_bytes()))
         }
         Corruption::UnionTag => set_byte(&mut bytes, &[], BODY_TYPE, UNDECLARED),
         Corruption::UnionNone => set_byte(&mut bytes, &[], BODY_TYPE, 0),
@@ -164,8 +164,10 @@ fn substitute(corruption: Corruption, dialect: &Dialect) -> Vec<u8> {
             remove(&mut notice, &[BODY], 0);
         }
         Corruption::Utf8 => {
-            if let Some(at) = locate(&notice, &[BODY], message).and_then(|at| follow(&notice, at)) {
-                put(&mut notice, at + 4, &[0xff]);
+            if let Some(offset) =
+                locate(&notice, &[BODY], message).and_then(|offset| follow(&notice, offset))
+            {
+                put(&mut notice, offset + 4, &[0xff]);
             }
         }
         Corruption::Zero => {
@@ -230,18 +232,18 @@ fn encode(body: ServerBody, dialect: &Dialect) -> Vec<u8> {
     nervix_wire::encode_server_in(&ServerMessage { body }, dialect).unwrap_or_default()
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u32> {
-    let slice = bytes.get(at..at.checked_add(4)?)?;
+fn word(bytes: &[u8], offset: usize) -> Option<u32> {
+    let slice = bytes.get(offset..offset.checked_add(4)?)?;
     Some(u32::from_le_bytes(slice.try_into().ok()?))
 }
 
-fn read_u16(bytes: &[u8], at: usize) -> Option<usize> {
-    let slice = bytes.get(at..at.checked_add(2)?)?;
+fn read_u16(bytes: &[u8], offset: usize) -> Option<usize> {
+    let slice = bytes.get(offset..offset.checked_add(2)?)?;
     Some(usize::from(u16::from_le_bytes(slice.try_into().ok()?)))
 }
 
-fn follow(bytes: &[u8], at: usize) -> Option<usize> {
-    at.checked_add(usize::try_from(word(bytes, at)?).ok()?)
+fn follow(bytes: &[u8], offset: usize) -> Option<usize> {
+    offset.checked_add(usize::try_from(word(bytes, offset)?).ok()?)
 }
 
 fn root(bytes: &[u8]) -> Option<usize> {
@@ -273,16 +275,16 @@ fn field(bytes: &[u8], table: usize, slot: usize) -> Option<usize> {
     }
 }
 
-fn put(bytes: &mut [u8], at: usize, value: &[u8]) -> Option<()> {
+fn put(bytes: &mut [u8], offset: usize, value: &[u8]) -> Option<()> {
     bytes
-        .get_mut(at..at.checked_add(value.len())?)?
+        .get_mut(offset..offset.checked_add(value.len())?)?
         .copy_from_slice(value);
     Some(())
 }
 
 fn set_byte(bytes: &mut [u8], path: &[usize], slot: usize, value: u8) -> Option<()> {
-    let at = locate(bytes, path, slot)?;
-    put(bytes, at, &[value])
+    let offset = locate(bytes, path, slot)?;
+    put(bytes, offset, &[value])
 }
 
 /// Makes a field absent.
@@ -291,8 +293,8 @@ fn remove(bytes: &mut [u8], path: &[usize], slot: usize) -> Option<()> {
         None => root(bytes)?,
         Some((last, before)) => follow(bytes, locate(bytes, before, *last)?)?,
     };
-    let at = entry(bytes, table, slot)?;
-    put(bytes, at, &[0, 0])
+    let offset = entry(bytes, table, slot)?;
+    put(bytes, offset, &[0, 0])
 }
 
 type Table = WIPOffset<TableFinishedWIPOffset>;
@@ -458,10 +460,10 @@ pub(crate) fn bad_parts(
         BadParts::NotAReply => split_in_two(encode(notice("not a reply"))),
         BadParts::OtherReply => {
             let mut other = reply.to_vec();
-            if let Some(at) = locate(&other, &[BODY], 0) {
+            if let Some(offset) = locate(&other, &[BODY], 0) {
                 put(
                     &mut other,
-                    at,
+                    offset,
                     &request_id.wrapping_add(1_000).to_le_bytes(),
                 );
             }

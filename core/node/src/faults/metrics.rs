@@ -214,8 +214,8 @@ impl Counts {
         self.change(|totals| {
             totals.sessions_open = totals.sessions_open.saturating_sub(1);
             *totals.ended.entry(end.kind()).or_default() += 1;
-            if let Some(entry) = totals.sessions.iter_mut().find(|entry| entry.id == id) {
-                entry.end = Some(end);
+            if let Some(session) = totals.sessions.iter_mut().find(|session| session.id == id) {
+                session.end = Some(end);
             }
         });
     }
@@ -299,15 +299,15 @@ impl Counts {
         self.change(|totals| {
             let batches = &mut totals.batches;
             batches.received += 1;
-            let entry = batches.entries.entry(content).or_default();
-            if entry.received == 0 {
+            let batch = batches.entries.entry(content).or_default();
+            if batch.received == 0 {
                 batches.order.push_back(content);
             } else {
                 batches.resent += 1;
-                batches.forbidden += u64::from(!entry.allows_resend());
+                batches.forbidden += u64::from(!batch.allows_resend());
             }
-            entry.bytes = bytes;
-            entry.received += 1;
+            batch.bytes = bytes;
+            batch.received += 1;
             if batches.order.len() > BATCH_HISTORY_LEN {
                 if let Some(oldest) = batches.order.pop_front() {
                     batches.entries.remove(&oldest);
@@ -318,8 +318,8 @@ impl Counts {
 
     pub(crate) fn batch_concluded(&self, content: u64, disposition: &SubmissionDisposition) {
         self.change(|totals| {
-            if let Some(entry) = totals.batches.entries.get_mut(&content) {
-                entry.outcomes.push(outcome_name(disposition));
+            if let Some(batch) = totals.batches.entries.get_mut(&content) {
+                batch.outcomes.push(outcome_name(disposition));
             }
         });
     }
@@ -349,14 +349,14 @@ impl Counts {
         let sessions: Vec<Value> = totals
             .sessions
             .iter()
-            .filter(|entry| references.is_none() || entry.end.is_none())
-            .map(|entry| {
+            .filter(|session| references.is_none() || session.end.is_none())
+            .map(|session| {
                 json!({
-                    "id": entry.id,
-                    "node": entry.node,
-                    "user": entry.user,
-                    "ended": entry.end.as_ref().map(SessionEnd::kind),
-                    "detail": entry.end.as_ref().map_or(Value::Null, SessionEnd::detail),
+                    "id": session.id,
+                    "node": session.node,
+                    "user": session.user,
+                    "ended": session.end.as_ref().map(SessionEnd::kind),
+                    "detail": session.end.as_ref().map_or(Value::Null, SessionEnd::detail),
                 })
             })
             .collect();
@@ -409,12 +409,12 @@ impl Counts {
             .order
             .iter()
             .filter_map(|content| Some((content, batches.entries.get(content)?)))
-            .map(|(content, entry)| {
+            .map(|(content, batch)| {
                 json!({
                     "content": format!("{content:016x}"),
-                    "bytes": entry.bytes,
-                    "received": entry.received,
-                    "outcomes": entry.outcomes,
+                    "bytes": batch.bytes,
+                    "received": batch.received,
+                    "outcomes": batch.outcomes,
                 })
             })
             .collect()
@@ -450,7 +450,7 @@ impl Counts {
             Subject::Ended(kind) => totals.ended.get(kind.as_str()).copied().unwrap_or(0),
             Subject::SessionEnded(id) => {
                 let mut sessions = totals.sessions.iter();
-                u64::from(sessions.any(|entry| entry.id == *id && entry.end.is_some()))
+                u64::from(sessions.any(|session| session.id == *id && session.end.is_some()))
             }
         }
     }

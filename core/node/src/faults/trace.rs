@@ -108,8 +108,8 @@ impl Trace {
         let skipped = usize::try_from(since.saturating_sub(entries.evicted)).unwrap_or(usize::MAX);
         let mut number = entries.evicted;
         let mut reported = Vec::new();
-        for (at, (session, event)) in entries.events.iter().enumerate() {
-            if at >= skipped {
+        for (index, (session, event)) in entries.events.iter().enumerate() {
+            if index >= skipped {
                 reported.push(entry_to_json(number, *session, event));
             }
             number = number.saturating_add(1);

@@ -105,13 +105,13 @@ impl<'a> Column<'a> {
         match self {
             Column::List(list, _) => {
                 let offsets = list.value_offsets();
-                let at = |index: usize| {
+                let offset = |index: usize| {
                     offsets
                         .get(index)
                         .and_then(|offset| usize::try_from(*offset).ok())
                         .unwrap_or(0)
                 };
-                at(row)..at(row + 1)
+                offset(row)..offset(row + 1)
             }
             Column::FixedList(list, _) => list.value_offset_at(row)..list.value_offset_at(row + 1),
             _ => 0..0,

@@ -266,7 +266,7 @@ fn execute_in_domain(
         Statement::Drop { kind, name } => drop_model(domain, kind, &name),
         Statement::AlterRelay { name, changes } => alter_relay(domain, &name, &changes),
         Statement::AlterSchema { name, changes } => alter_schema(domain, &name, &changes),
-        Statement::Start { at, rate } => start(domain, now, at, rate),
+        Statement::Start { origin, rate } => start(domain, now, origin, rate),
         Statement::Stop { limit } => {
             let Some(flow) = &mut domain.flow else {
                 return Err(Failure::new(format!(
@@ -426,7 +426,7 @@ fn alter_schema(
 fn start(
     domain: &mut Domain,
     now: Now,
-    at: Option<StartAt>,
+    origin: Option<StartAt>,
     rate: Option<f64>,
 ) -> Result<Completion, Failure> {
     if domain.is_running() {
@@ -441,13 +441,13 @@ fn start(
             domain.name, domain.start_version
         )));
     }
-    if domain.pace == Pace::Unpaced && (at.is_some() || rate.is_some()) {
+    if domain.pace == Pace::Unpaced && (origin.is_some() || rate.is_some()) {
         return Err(Failure::new(format!(
             "the domain `{}` is unpaced: its time is UTC, with no origin and no rate to choose",
             domain.name
         )));
     }
-    domain.start(now, at.unwrap_or(StartAt::Now), rate.unwrap_or(1.0))?;
+    domain.start(now, origin.unwrap_or(StartAt::Now), rate.unwrap_or(1.0))?;
     Ok(Completion::domains_changed(format!(
         "started domain '{}', generation {}",
         domain.name, domain.start_version

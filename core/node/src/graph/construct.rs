@@ -69,7 +69,10 @@ pub(crate) fn compile_route(
 ) -> Result<CompiledRoute, Failure> {
     let input = &catalog.find_schema(&ingestor.schema)?.fields;
     let relay = catalog.find_relay(&route.relay)?;
-    let endpoint = (ModelKind::Ingestor, &ingestor.name);
+    let endpoint = NodeRef {
+        kind: ModelKind::Ingestor,
+        name: ingestor.name.text.clone(),
+    };
     Ok(CompiledRoute {
         program: Builder::new(input, relay.fields, &route.relay)
             .inherit(route.inherit.as_ref(), &ingestor.schema)?
@@ -87,7 +90,10 @@ pub(crate) fn compile_input(
 ) -> Result<CompiledRoute, Failure> {
     let output = &catalog.find_schema(&emitter.schema)?.fields;
     let input = catalog.find_relay(relay)?.fields;
-    let endpoint = (ModelKind::Emitter, &emitter.name);
+    let endpoint = NodeRef {
+        kind: ModelKind::Emitter,
+        name: emitter.name.text.clone(),
+    };
     let builder = Builder {
         external: true,
         ..Builder::new(input, output, &emitter.schema)
@@ -142,13 +148,10 @@ fn compile_errors(
     catalog: &Catalog,
     policy: &MessageError,
     input: &[Field],
-    (kind, endpoint): (ModelKind, &Name),
+    endpoint: NodeRef,
 ) -> Result<ErrorPolicy, Failure> {
     Ok(match policy {
-        MessageError::Log => ErrorPolicy::Log(NodeRef {
-            kind,
-            name: endpoint.text.clone(),
-        }),
+        MessageError::Log => ErrorPolicy::Log(endpoint),
         MessageError::Ignore => ErrorPolicy::Ignore,
         MessageError::SendTo { relay: name, set } => {
             let relay = catalog.find_relay(name)?;
@@ -158,7 +161,7 @@ fn compile_errors(
             ErrorPolicy::SendTo {
                 relay: name.text.clone(),
                 program: Builder::new(input, relay.fields, name)
-                    .build(set, Context::ErrorSet(&endpoint.text))?,
+                    .build(set, Context::ErrorSet(&endpoint.name))?,
             }
         }
     })

@@ -105,7 +105,7 @@ impl Domain {
     }
 
     /// Begins the next generation.
-    pub(crate) fn start(&mut self, now: Now, at: StartAt, rate: f64) -> Result<(), Failure> {
+    pub(crate) fn start(&mut self, now: Now, start_at: StartAt, rate: f64) -> Result<(), Failure> {
         let generation = self.start_version.saturating_add(1);
         let clock = match self.pace {
             Pace::Unpaced => None,
@@ -115,7 +115,7 @@ impl Domain {
             } => Some(PacedClock {
                 period_nanos,
                 skew_nanos,
-                logical_origin: match at {
+                logical_origin: match start_at {
                     StartAt::Now => now.0,
                     StartAt::Instant(origin) => origin,
                 },

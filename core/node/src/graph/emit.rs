@@ -724,7 +724,11 @@ impl EmitterState {
         let assigned: Vec<u64> = self
             .retained
             .iter()
-            .filter(|(_, batch)| batch.attempt.is_some_and(|it| it.consumer == consumer))
+            .filter(|(_, batch)| {
+                batch
+                    .attempt
+                    .is_some_and(|attempt| attempt.consumer == consumer)
+            })
             .map(|(number, _)| *number)
             .collect();
         for number in assigned {
@@ -735,7 +739,7 @@ impl EmitterState {
 
     /// Returns the time of the next ACK timeout or redelivery.
     pub(crate) fn next_wake(&self) -> Option<Now> {
-        let first = |set: &BTreeSet<(Now, u64)>| set.first().map(|(at, _)| *at);
+        let first = |set: &BTreeSet<(Now, u64)>| set.first().map(|(due, _)| *due);
         first(&self.out)
             .into_iter()
             .chain(first(&self.backing_off))
@@ -752,8 +756,11 @@ impl EmitterState {
 
     /// Returns the origins of all unsettled rows.
     pub(crate) fn origins(&self) -> impl Iterator<Item = &[Origin]> {
-        let collected = self.collectors.values().map(|it| it.origins.as_slice());
-        let retained = self.retained.values().map(|it| it.origins.as_slice());
+        let collected = self
+            .collectors
+            .values()
+            .map(|collector| collector.origins.as_slice());
+        let retained = self.retained.values().map(|batch| batch.origins.as_slice());
         collected.chain(retained)
     }
 

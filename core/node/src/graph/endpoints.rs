@@ -187,12 +187,12 @@ impl World {
 
     /// For tests: the domain's clock reads as not installed until it is installed again.
     pub(crate) fn set_clock_installed(&mut self, domain: &str, installed: bool) -> bool {
-        let Some(entry) = self.domains.get_mut(domain) else {
+        let Some(found) = self.domains.get_mut(domain) else {
             return false;
         };
-        if entry.uninstalled == installed {
-            entry.uninstalled = !installed;
-            let clock = Some(entry.observation());
+        if found.uninstalled == installed {
+            found.uninstalled = !installed;
+            let clock = Some(found.observation());
             self.endpoints.push(Effect::Clock {
                 domain: domain.to_string(),
                 clock,
@@ -260,19 +260,19 @@ impl World {
                 "the ingestor's owner cannot be reached".to_string(),
             );
         }
-        let Some(entry) = self.domains.get(domain) else {
+        let Some(found) = self.domains.get(domain) else {
             return refuse(
                 ProducerRefusal::DomainNotFound,
                 self.unknown_domain_message(domain),
             );
         };
-        if entry.catalog.get(Kind::Ingestor, ingestor).is_none() {
+        if found.catalog.get(Kind::Ingestor, ingestor).is_none() {
             return refuse(
                 ProducerRefusal::IngestorNotFound,
-                entry.catalog.not_found_message(Kind::Ingestor, ingestor),
+                found.catalog.not_found_message(Kind::Ingestor, ingestor),
             );
         }
-        let running = entry
+        let running = found
             .flow
             .as_ref()
             .filter(|flow| !flow.is_stopping())
@@ -474,19 +474,19 @@ impl World {
                 "the emitter's owner cannot be reached".to_string(),
             );
         }
-        let Some(entry) = self.domains.get(domain) else {
+        let Some(found) = self.domains.get(domain) else {
             return refuse(
                 EmitterOpenRefusal::DomainNotFound,
                 self.unknown_domain_message(domain),
             );
         };
-        if entry.catalog.get(Kind::Emitter, emitter).is_none() {
+        if found.catalog.get(Kind::Emitter, emitter).is_none() {
             return refuse(
                 EmitterOpenRefusal::EmitterNotFound,
-                entry.catalog.not_found_message(Kind::Emitter, emitter),
+                found.catalog.not_found_message(Kind::Emitter, emitter),
             );
         }
-        let running = entry
+        let running = found
             .flow
             .as_ref()
             .and_then(|flow| Some((flow, flow.emitter(emitter)?)));

@@ -39,9 +39,9 @@ pub(crate) fn push_origin(origins: &mut Vec<Origin>, origin: Origin) {
 /// Returns the origins of `rows` rows starting at `start`.
 pub(crate) fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Vec<Origin> {
     let mut sliced = Vec::new();
-    let (mut at, end) = (0, start + rows);
+    let (mut offset, end) = (0, start + rows);
     for origin in origins {
-        let (from, to) = (at.max(start), (at + origin.rows).min(end));
+        let (from, to) = (offset.max(start), (offset + origin.rows).min(end));
         if from < to {
             push_origin(
                 &mut sliced,
@@ -51,7 +51,7 @@ pub(crate) fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Ve
                 },
             );
         }
-        at += origin.rows;
+        offset += origin.rows;
     }
     sliced
 }

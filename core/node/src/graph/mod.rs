@@ -200,13 +200,13 @@ impl World {
 
     /// The fields of a relay's rows, as CREATE SCHEMA has them.
     pub(crate) fn relay_fields(&self, domain: &str, relay: &str) -> Result<String, String> {
-        let entry = self
+        let found = self
             .domains
             .get(domain)
             .ok_or_else(|| self.unknown_domain_message(domain))?;
-        match entry.catalog.relay_view(relay) {
+        match found.catalog.relay_view(relay) {
             Some(view) => Ok(CommaSeparated(view.fields).to_string()),
-            None => Err(entry.catalog.not_found_message(Kind::Relay, relay)),
+            None => Err(found.catalog.not_found_message(Kind::Relay, relay)),
         }
     }
 

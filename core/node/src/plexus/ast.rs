@@ -458,7 +458,7 @@ pub(crate) enum Statement {
     },
     ListDomains,
     Start {
-        at: Option<StartAt>,
+        origin: Option<StartAt>,
         rate: Option<f64>,
     },
     Stop {

@@ -152,7 +152,7 @@ pub(crate) fn tokens(text: &str) -> impl Iterator<Item = Result<Token, SyntaxErr
     })
 }
 
-fn next(rest: &str, at: usize) -> Result<(TokenKind, usize), SyntaxError> {
+fn next(rest: &str, offset: usize) -> Result<(TokenKind, usize), SyntaxError> {
     let first = rest.chars().next().unwrap_or('\0');
     if starts_word(first) {
         return Ok((TokenKind::Word, prefix_len(rest, continues_word)));
@@ -164,7 +164,7 @@ fn next(rest: &str, at: usize) -> Result<(TokenKind, usize), SyntaxError> {
         let Some(value) = string(rest, delimiter) else {
             return Err(SyntaxError::new(
                 "the text that begins here does not end",
-                Span::new(at, at + rest.len()),
+                Span::new(offset, offset + rest.len()),
             ));
         };
         let length = value.len() + 2 * delimiter.len();

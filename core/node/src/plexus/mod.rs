@@ -26,8 +26,11 @@ impl Span {
     }
 
     /// The empty span where something is missing.
-    pub(crate) fn point(at: usize) -> Self {
-        Self { start: at, end: at }
+    pub(crate) fn point(offset: usize) -> Self {
+        Self {
+            start: offset,
+            end: offset,
+        }
     }
 }
 

@@ -114,7 +114,7 @@ pub(crate) fn expected_at_end(text: &str, protocol: ProtocolVersion) -> Vec<Expe
     parser.protocol = Some(protocol);
     // Errors are expected, since the input is incomplete.
     let _ = parser.script();
-    if parser.expected_at == parser.tokens.len() {
+    if parser.expected_position == parser.tokens.len() {
         parser.expected
     } else {
         Vec::new()
@@ -124,9 +124,9 @@ pub(crate) fn expected_at_end(text: &str, protocol: ProtocolVersion) -> Vec<Expe
 struct Parser<'a> {
     text: &'a str,
     tokens: Vec<Token>,
-    at: usize,
+    position: usize,
     expected: Vec<Expected>,
-    expected_at: usize,
+    expected_position: usize,
     depth: usize,
     /// The protocol version whose grammar applies. None accepts both.
     protocol: Option<ProtocolVersion>,
@@ -142,9 +142,9 @@ impl<'a> Parser<'a> {
                 kind: ErrorKind::Lexical,
                 ..error
             })?,
-            at: 0,
+            position: 0,
             expected: Vec::new(),
-            expected_at: 0,
+            expected_position: 0,
             depth: 0,
             protocol: None,
             skipped: None,
@@ -154,7 +154,7 @@ impl<'a> Parser<'a> {
     // ---- tokens
 
     fn token(&self) -> Option<&Token> {
-        self.tokens.get(self.at)
+        self.tokens.get(self.position)
     }
 
     fn source(&self, span: Span) -> &'a str {
@@ -179,7 +179,7 @@ impl<'a> Parser<'a> {
 
     /// The end of the last token taken.
     fn previous_end(&self) -> usize {
-        self.at
+        self.position
             .checked_sub(1)
             .and_then(|index| self.tokens.get(index))
             .map_or(0, |token| token.span.end)
@@ -196,25 +196,25 @@ impl<'a> Parser<'a> {
     }
 
     fn record_expected(&mut self, expected: Expected) {
-        if self.at > self.expected_at || self.expected.is_empty() {
+        if self.position > self.expected_position || self.expected.is_empty() {
             self.expected.clear();
-            self.expected_at = self.at;
+            self.expected_position = self.position;
         }
-        if self.at == self.expected_at && !self.expected.contains(&expected) {
+        if self.position == self.expected_position && !self.expected.contains(&expected) {
             self.expected.push(expected);
         }
     }
 
     /// Returns the index of the token after these words, if they come next.
     fn index_after(&self, words: &str) -> Option<usize> {
-        let mut at = self.at;
+        let mut position = self.position;
         for word in words.split(' ') {
-            if !self.is_word_at(at, word) {
+            if !self.is_word_at(position, word) {
                 return None;
             }
-            at += 1;
+            position += 1;
         }
-        Some(at)
+        Some(position)
     }
 
     /// Fails if the next words begin a feature that the loopback node does not support.
@@ -249,7 +249,7 @@ impl<'a> Parser<'a> {
             let span = Span::new(self.start(), self.start() + 2);
             return Err(SyntaxError::new("a comment begins with //", span));
         }
-        let expectation = if self.expected_at == self.at {
+        let expectation = if self.expected_position == self.position {
             let type_alone = self.expected.contains(&Expected::FieldType);
             let expected = self.expected.iter();
             let words: Vec<String> = expected
@@ -278,9 +278,9 @@ impl<'a> Parser<'a> {
 
     fn take_keyword(&mut self, keyword: &'static str) -> bool {
         self.record_expected(Expected::Keyword(keyword));
-        let found = self.is_word_at(self.at, keyword);
+        let found = self.is_word_at(self.position, keyword);
         if found {
-            self.at += 1;
+            self.position += 1;
         }
         found
     }
@@ -301,9 +301,9 @@ impl<'a> Parser<'a> {
 
     fn take_symbol(&mut self, symbol: Symbol) -> bool {
         self.record_expected(Expected::Symbol(symbol));
-        let found = self.is_symbol_at(self.at, symbol);
+        let found = self.is_symbol_at(self.position, symbol);
         if found {
-            self.at += 1;
+            self.position += 1;
         }
         found
     }
@@ -318,7 +318,7 @@ impl<'a> Parser<'a> {
 
     fn name(&mut self, expected: Expected) -> Parsed<Name> {
         self.record_expected(expected);
-        let Some(text) = self.word_at(self.at) else {
+        let Some(text) = self.word_at(self.position) else {
             return self.unexpected();
         };
         self.take_name(text)
@@ -327,7 +327,7 @@ impl<'a> Parser<'a> {
     /// Consumes the next token as a name with this spelling.
     fn take_name(&mut self, text: &str) -> Parsed<Name> {
         let start = self.start();
-        self.at += 1;
+        self.position += 1;
         if text.len() > MAX_NAME_BYTES {
             return self.refuse(format!("a name has at most {MAX_NAME_BYTES} bytes"), start);
         }
@@ -411,7 +411,7 @@ impl<'a> Parser<'a> {
                 span,
             }) => {
                 let literal = (value.clone(), *span);
-                self.at += 1;
+                self.position += 1;
                 Ok(literal)
             }
             _ => self.unexpected(),
@@ -428,7 +428,7 @@ impl<'a> Parser<'a> {
                 span,
             }) => {
                 let span = *span;
-                self.at += 1;
+                self.position += 1;
                 if self.source(span).contains(['e', 'E']) {
                     // Only the newest servers accept one.
                     return Err(unsupported::error("numbers with an exponent", span));
@@ -478,9 +478,9 @@ impl<'a> Parser<'a> {
         let start = self.start();
         let parts = match self.quantity() {
             Some(parts) => Some(parts),
-            None => Some(self.number_text(expected)?.0).zip(self.word_at(self.at)),
+            None => Some(self.number_text(expected)?.0).zip(self.word_at(self.position)),
         };
-        self.at += usize::from(parts.is_some());
+        self.position += usize::from(parts.is_some());
         match parts.and_then(|(value, unit)| convert(value, unit)) {
             Some(value) => Ok(value),
             None => self.refuse(format!("expected {}", expected.describe()), start),
@@ -634,7 +634,7 @@ impl<'a> Parser<'a> {
     /// Takes these words if they come next, without offering them as a completion.
     fn take_unsuggested(&mut self, words: &str) -> bool {
         let end = self.index_after(words);
-        self.at = end.unwrap_or(self.at);
+        self.position = end.unwrap_or(self.position);
         end.is_some()
     }
 
@@ -658,7 +658,7 @@ impl<'a> Parser<'a> {
                     skew_nanos,
                 },
             });
-        } else if self.take_keyword("UNPACED") || self.is_word_at(self.at, "DOMAIN") {
+        } else if self.take_keyword("UNPACED") || self.is_word_at(self.position, "DOMAIN") {
             self.expect_keyword("DOMAIN")?;
             return Ok(Statement::CreateDomain {
                 if_not_exists,
@@ -702,13 +702,13 @@ impl<'a> Parser<'a> {
         let start = self.start();
         let is_endpoint = ["INGESTOR", "EMITTER"]
             .iter()
-            .any(|kind| self.is_word_at(self.at + 2, kind));
+            .any(|kind| self.is_word_at(self.position + 2, kind));
         // The node has every head with these words, so this one is misspelt.
-        if self.is_word_at(self.at + 1, "PRODUCER")
-            || self.is_word_at(self.at + 1, "CONSUMER")
-            || (self.is_word_at(self.at, "CLIENT") && is_endpoint)
+        if self.is_word_at(self.position + 1, "PRODUCER")
+            || self.is_word_at(self.position + 1, "CONSUMER")
+            || (self.is_word_at(self.position, "CLIENT") && is_endpoint)
         {
-            self.at = self.tokens.len().min(self.at + 3);
+            self.position = self.tokens.len().min(self.position + 3);
             let message = "expected CLIENT PRODUCER INGESTOR or CLIENT CONSUMER EMITTER";
             return self.refuse(message, start);
         }
@@ -720,8 +720,8 @@ impl<'a> Parser<'a> {
             (2, "EMITTER"),
         ];
         for (prefix, kind) in kinds {
-            if self.is_word_at(self.at + prefix, kind) {
-                self.at += prefix + 1;
+            if self.is_word_at(self.position + prefix, kind) {
+                self.position += prefix + 1;
                 let span = self.since(start);
                 return Err(unsupported::error(self.source(span), span));
             }
@@ -786,7 +786,7 @@ impl<'a> Parser<'a> {
             max_instances: None,
         };
         if self.take_versioned("PARTITIONS", ProtocolVersion::Nxel)? {
-            if !self.is_word_at(self.at, "INHERITED") {
+            if !self.is_word_at(self.position, "INHERITED") {
                 branch.partitions = Some(self.count()?);
             }
             branch.inherits_partitions = self.take_keyword("INHERITED");
@@ -803,7 +803,7 @@ impl<'a> Parser<'a> {
         let name = self.new_name()?;
         self.expect_symbol(Symbol::Open)?;
         let mut fields = vec![self.field()?];
-        while self.take_symbol(Symbol::Comma) && !self.is_symbol_at(self.at, Symbol::Close) {
+        while self.take_symbol(Symbol::Comma) && !self.is_symbol_at(self.position, Symbol::Close) {
             fields.push(self.field()?);
         }
         self.expect_symbol(Symbol::Close)?;
@@ -1112,10 +1112,10 @@ impl<'a> Parser<'a> {
     /// Parses `field = value, …`, where a field may be written as `scope.field`.
     fn assignments(&mut self, scope: &str) -> Parsed<Vec<Assignment>> {
         self.list(|parser| {
-            let scoped = parser.is_word_at(parser.at, scope)
-                && parser.is_symbol_at(parser.at + 1, Symbol::Dot);
+            let scoped = parser.is_word_at(parser.position, scope)
+                && parser.is_symbol_at(parser.position + 1, Symbol::Dot);
             let target = if scoped {
-                parser.at += 2;
+                parser.position += 2;
                 parser.quotable_field()?
             } else {
                 parser.bare_field()?
@@ -1219,7 +1219,7 @@ impl<'a> Parser<'a> {
         let name = self.existing_name(Kind::Schema)?;
         let mut changes = vec![self.schema_change()?];
         // Unlike ALTER RELAY, this list may end in a comma.
-        while self.take_symbol(Symbol::Comma) && self.word_at(self.at).is_some() {
+        while self.take_symbol(Symbol::Comma) && self.word_at(self.position).is_some() {
             changes.push(self.schema_change()?);
         }
         Ok(Statement::AlterSchema { name, changes })
@@ -1279,7 +1279,7 @@ impl<'a> Parser<'a> {
     }
 
     fn start_domain(&mut self) -> Parsed<Statement> {
-        let at = if self.take_keyword("AT") {
+        let origin = if self.take_keyword("AT") {
             if self.take_keyword("NOW") {
                 Some(StartAt::Now)
             } else {
@@ -1295,14 +1295,14 @@ impl<'a> Parser<'a> {
         } else {
             None
         };
-        let rate = if at.is_some() && self.take_keyword("TIME") {
+        let rate = if origin.is_some() && self.take_keyword("TIME") {
             self.expect_keyword("RATE")?;
             let valid = |rate: f64| rate > 0.0 && rate.is_finite();
             Some(self.decimal(valid, "expected a positive finite number")?)
         } else {
             None
         };
-        Ok(Statement::Start { at, rate })
+        Ok(Statement::Start { origin, rate })
     }
 
     fn stop_domain(&mut self) -> Parsed<Statement> {
@@ -1424,7 +1424,8 @@ impl<'a> Parser<'a> {
         } else {
             self.expect_keyword("DOMAIN")?;
             // A domain may be called `to`.
-            let unnamed = self.is_word_at(self.at, "TO") && !self.is_word_at(self.at + 1, "TO");
+            let unnamed =
+                self.is_word_at(self.position, "TO") && !self.is_word_at(self.position + 1, "TO");
             BackupScope::Domain(if unnamed {
                 None
             } else {

@@ -466,9 +466,9 @@ impl Display for Statement {
             }
             Statement::Use { domain } => write!(f, "USE {domain}"),
             Statement::ListDomains => f.write_str("LIST DOMAINS"),
-            Statement::Start { at, rate } => {
+            Statement::Start { origin, rate } => {
                 f.write_str("START")?;
-                match at {
+                match origin {
                     Some(StartAt::Now) => f.write_str(" AT NOW")?,
                     Some(StartAt::Instant(nanos)) => {
                         write!(f, " AT '{}'", print_timestamp(*nanos))?

@@ -26,8 +26,8 @@ impl Statement<'_> {
 pub(crate) fn split(text: &str) -> Vec<Statement<'_>> {
     let mut statements = Vec::new();
     let mut start = None;
-    let mut at = 0;
-    while let Some(rest) = text.get(at..) {
+    let mut offset = 0;
+    while let Some(rest) = text.get(offset..) {
         let Some(first) = rest.chars().next() else {
             break;
         };
@@ -36,13 +36,16 @@ pub(crate) fn split(text: &str) -> Vec<Statement<'_>> {
             length = rest.find('\n').unwrap_or(rest.len());
         } else if first == ';' {
             if let Some(start) = start.take() {
-                statements.extend(text.get(start..=at).map(|text| Statement { text, start }));
+                statements.extend(
+                    text.get(start..=offset)
+                        .map(|text| Statement { text, start }),
+                );
             }
         } else if !first.is_ascii_whitespace() {
-            start.get_or_insert(at);
+            start.get_or_insert(offset);
             length = string_length(rest).unwrap_or(length);
         }
-        at += length;
+        offset += length;
     }
     if let Some(start) = start {
         statements.extend(text.get(start..).map(|text| Statement {

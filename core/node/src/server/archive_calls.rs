@@ -16,6 +16,7 @@ use nervix_wire::types::{
 use nervix_wire::{Dialect, EncodeError, Frame, Violation};
 use tokio::task::block_in_place;
 
+use super::Caller;
 use crate::archive::spool::{Spool, SpoolWriter};
 use crate::cluster::archives::upload_failed;
 use crate::cluster::Cluster;
@@ -77,7 +78,11 @@ struct Call {
 pub(crate) async fn serve(
     cluster: Arc<Cluster>,
     kind: &'static str,
-    (node, user, dialect): (usize, String, Dialect),
+    Caller {
+        node,
+        user,
+        dialect,
+    }: Caller,
     body: RecvStream,
     responder: Responder,
     connection: ConnectionControl,
@@ -352,8 +357,11 @@ impl Call {
         counts.frame(Direction::In, "BackupDownloadRequest");
         self.apply_execution_faults(When::Before).await?;
         let reference = request.execution_reference.as_str();
-        let origin = (self.node, self.dialect.protocol);
-        let archive = match self.cluster.retained_backup(origin, &self.user, reference) {
+        let protocol = self.dialect.protocol;
+        let archive = match self
+            .cluster
+            .retained_backup(self.node, protocol, &self.user, reference)
+        {
             Ok(archive) => archive,
             Err(refusal) => return self.send_part(refusal).await,
         };
@@ -386,22 +394,24 @@ impl Call {
         self.send_counted_part(start).await?;
         let largest = MAX_CHUNK_BYTES.min(self.dialect.limits.frame as u64 / 2);
         let size = archive.bytes.div_ceil(MIN_CHUNKS).clamp(1, largest);
-        let mut at = 0;
-        while at < archive.bytes {
+        let mut offset = 0;
+        while offset < archive.bytes {
             let mut bytes = Vec::new();
-            if let Err(error) = archive.part(at, size).read_to_end(&mut bytes) {
+            if let Err(error) = archive.part(offset, size).read_to_end(&mut bytes) {
                 let failure = BackupDownloadFailure::ReadFailed;
                 return self
                     .send_part(download_failed(failure, &error.to_string()))
                     .await;
             }
-            if let (0, Some(first), true) =
-                (at, bytes.first_mut(), changed(CallChange::TamperedChunk))
-            {
+            if let (0, Some(first), true) = (
+                offset,
+                bytes.first_mut(),
+                changed(CallChange::TamperedChunk),
+            ) {
                 *first ^= 1;
             }
-            at = at.saturating_add(size);
-            if at < archive.bytes || !changed(CallChange::Short) {
+            offset = offset.saturating_add(size);
+            if offset < archive.bytes || !changed(CallChange::Short) {
                 self.send_counted_part(chunk(bytes)).await?;
             }
         }

@@ -13,10 +13,11 @@ use nervix_wire::types::{
     ServerBody, SubscribeDisposition, SubscribeOutcome, SubscriptionRefusal, SubscriptionRefused,
     TransactionOperation, UnsubscribeDisposition, UnsubscribeOutcome,
 };
-use nervix_wire::{Dialect, Frame, Violation, ViolationKind};
+use nervix_wire::{Frame, Violation, ViolationKind};
 use tokio::sync::{mpsc, Notify};
 use tokio::task::JoinSet;
 
+use super::Caller;
 use crate::cluster::replies::{begin_delay, finish_request, send_reply, Answer};
 use crate::cluster::session::{PendingRequest, Progress, Session, IN_FLIGHT_LIMIT};
 use crate::cluster::{rejected, Answered, Cluster};
@@ -37,7 +38,11 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(500);
 /// Serves a session from its first frame to its end.
 pub(crate) async fn serve(
     cluster: Arc<Cluster>,
-    (node, user, dialect): (usize, String, Dialect),
+    Caller {
+        node,
+        user,
+        dialect,
+    }: Caller,
     body: RecvStream,
     call: Responder,
     connection: ConnectionControl,
@@ -108,7 +113,8 @@ async fn write(
                 &cluster,
                 site,
                 FaultKind::Cut,
-                (Direction::Out, frame.kind),
+                Direction::Out,
+                frame.kind,
                 When::Before,
             );
             session.outbox.finish(finish.clone(), false);
@@ -161,7 +167,8 @@ async fn write(
                 &cluster,
                 site,
                 FaultKind::Cut,
-                (Direction::Out, frame.kind),
+                Direction::Out,
+                frame.kind,
                 When::After,
             );
             session.outbox.finish(finish, false);
@@ -191,7 +198,8 @@ fn record_fault(
     cluster: &Cluster,
     site: FaultSite,
     fault: FaultKind,
-    (direction, kind): (Direction, &'static str),
+    direction: Direction,
+    kind: &'static str,
     when: When,
 ) {
     let event = Event::Fault {
@@ -208,7 +216,8 @@ fn move_leader(cluster: &Cluster, site: FaultSite, change: LeaderMove, kind: &'s
         cluster,
         site,
         FaultKind::LeaderMoved,
-        (change.direction, kind),
+        change.direction,
+        kind,
         change.when,
     );
     cluster.set_leader(change.leader);
@@ -360,7 +369,8 @@ impl Reader {
                 &self.cluster,
                 site,
                 FaultKind::Cut,
-                (Direction::In, kind),
+                Direction::In,
+                kind,
                 When::Before,
             );
             self.session.outbox.finish(finish, false);
@@ -397,7 +407,7 @@ impl Reader {
             let submission = pending_requests
                 .open
                 .get(&target)
-                .is_some_and(|entry| entry.submission);
+                .is_some_and(|pending| pending.submission);
             let pending_request = if submission {
                 None
             } else {
@@ -422,7 +432,8 @@ impl Reader {
                     &self.cluster,
                     site,
                     FaultKind::Cut,
-                    (Direction::In, kind),
+                    Direction::In,
+                    kind,
                     When::After,
                 );
                 self.session.outbox.finish(finish, false);
@@ -586,7 +597,8 @@ async fn process(
             cluster,
             session.fault_site(),
             FaultKind::Cut,
-            (Direction::In, kind),
+            Direction::In,
+            kind,
             When::After,
         );
         session.outbox.finish(finish, false);

@@ -30,6 +30,13 @@ use crate::transport::connection::{ConnectionCommand, ConnectionControl, Socket}
 use crate::transport::grpc::{self, Responder, Status};
 use crate::transport::limits;
 
+/// Who makes a call, on which node, and in which dialect.
+pub(crate) struct Caller {
+    pub node: usize,
+    pub user: String,
+    pub dialect: nervix_wire::Dialect,
+}
+
 const SERVICE: &str = "/nervix.session.Session/";
 pub(crate) const EXCHANGE: &str = "Exchange";
 /// A server's HTTP/2 window, for each stream and for the connection.
@@ -338,7 +345,12 @@ impl Server {
             Ok((method, user)) => match self.begin(node, method, &request) {
                 Ok((dialect, response)) => {
                     let (cluster, control) = (self.cluster.clone(), control.clone());
-                    let (caller, body) = ((node, user, dialect), request.into_body());
+                    let caller = Caller {
+                        node,
+                        user,
+                        dialect,
+                    };
+                    let body = request.into_body();
                     if method != EXCHANGE {
                         let call = Responder::Waiting(respond, response);
                         tokio::spawn(archive_calls::serve(

@@ -304,8 +304,8 @@ async fn invalid_batch_is_refused_and_frees_credit(protocol: ProtocolVersion) {
 }
 
 /// The length of the message that begins at the start of a stream.
-fn length_at(stream: &[u8], at: usize) -> usize {
-    u32::from_le_bytes(stream[at..at + 4].try_into().unwrap()) as usize
+fn length_at(stream: &[u8], offset: usize) -> usize {
+    u32::from_le_bytes(stream[offset..offset + 4].try_into().unwrap()) as usize
 }
 
 // rule: P-6, P-8, EC-5

@@ -33,7 +33,7 @@ async fn started(protocol: ProtocolVersion) -> (Node, Session) {
     (node, session)
 }
 
-fn at(position: u64, query: &str) -> CommandRequest {
+fn command_at(position: u64, query: &str) -> CommandRequest {
     CommandRequest {
         expected_transaction_position: Some(position),
         ..command(Some("d"), query)
@@ -65,7 +65,7 @@ async fn begin(session: &mut Session) -> String {
 }
 
 async fn append(session: &mut Session, position: u64, query: &str) -> CommandOutcome {
-    let outcome = session.command(at(position, query)).await;
+    let outcome = session.command(command_at(position, query)).await;
     assert!(completed(&outcome), "{}", outcome.message);
     outcome
 }
@@ -154,7 +154,7 @@ async fn commit_applies_appends_in_order(protocol: ProtocolVersion) {
         first.transaction_admission.unwrap().preview.planning_basis,
         admission.preview.planning_basis
     );
-    let mut commit = at(2, "COMMIT;");
+    let mut commit = command_at(2, "COMMIT;");
     commit.expected_preview = Some(admission.preview);
     let outcome = session.command(commit).await;
     assert!(completed(&outcome), "{}", outcome.message);
@@ -177,16 +177,16 @@ async fn refused_append_changes_nothing(protocol: ProtocolVersion) {
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
     for (request, fragment) in [
-        (at(1, SCHEMA), None),
-        (at(1, "CREATE NONSENSE;"), None),
-        (at(1, "CREATE UNPACED DOMAIN e;"), None),
-        (at(0, RELAY), Some("position")),
-        (at(2, RELAY), Some("position")),
+        (command_at(1, SCHEMA), None),
+        (command_at(1, "CREATE NONSENSE;"), None),
+        (command_at(1, "CREATE UNPACED DOMAIN e;"), None),
+        (command_at(0, RELAY), Some("position")),
+        (command_at(2, RELAY), Some("position")),
         (command(Some("d"), RELAY), Some("position")),
         (
             CommandRequest {
                 domain: None,
-                ..at(1, RELAY)
+                ..command_at(1, RELAY)
             },
             Some("domain"),
         ),
@@ -225,7 +225,7 @@ async fn several_statements_are_reported_one_by_one(protocol: ProtocolVersion) {
 
     let relays = "CREATE RELAY x SCHEMA t UNBRANCHED; CREATE RELAY tr SCHEMA t UNBRANCHED;";
     let query = format!("{relays} {operation};");
-    let outcome = session.command(at(2, &query)).await;
+    let outcome = session.command(command_at(2, &query)).await;
     assert!(is_failure(&outcome));
     let dispositions: Vec<_> = outcome
         .statements
@@ -248,9 +248,9 @@ async fn several_statements_are_reported_one_by_one(protocol: ProtocolVersion) {
         format!("SHOW TRANSACTIONS; {operation};"),
         format!("{operation}; DESCRIBE TRANSACTION;"),
     ] {
-        assert!(is_failure(&session.command(at(3, &query)).await));
+        assert!(is_failure(&session.command(command_at(3, &query)).await));
     }
-    let commit = at(3, &format!("{operation}; COMMIT;"));
+    let commit = command_at(3, &format!("{operation}; COMMIT;"));
     let outcome = session.command(commit).await;
     assert!(completed(&outcome), "{}", outcome.message);
     assert_eq!(
@@ -270,7 +270,7 @@ async fn stale_preview_leaves_transaction_open(protocol: ProtocolVersion) {
     let old = old.transaction_admission.unwrap().preview;
     let new = append(&mut session, 1, RELAY).await;
     let new = new.transaction_admission.unwrap().preview;
-    let mut commit = at(2, "COMMIT;");
+    let mut commit = command_at(2, "COMMIT;");
     commit.expected_preview = Some(old.clone());
     let outcome = session.command(commit).await;
     let CommandDisposition::PreviewStale(stale_preview) = &outcome.disposition else {
@@ -282,7 +282,7 @@ async fn stale_preview_leaves_transaction_open(protocol: ProtocolVersion) {
     );
     assert_eq!(status(&outcome).state, TransactionState::TransactionOpen);
     assert!(!exists(&node, "SCHEMA t").await);
-    let mut commit = at(2, "COMMIT;");
+    let mut commit = command_at(2, "COMMIT;");
     commit.expected_preview = Some(new);
     assert!(completed(&session.command(commit).await));
 }
@@ -295,7 +295,7 @@ async fn failed_commit_names_operation(protocol: ProtocolVersion) {
     append(&mut session, 1, "CREATE RELAY x SCHEMA s UNBRANCHED;").await;
     node.execute(Some("d"), &["CREATE RELAY x SCHEMA s UNBRANCHED;"])
         .await;
-    let outcome = session.command(at(2, "COMMIT;")).await;
+    let outcome = session.command(command_at(2, "COMMIT;")).await;
     assert!(is_failure(&outcome));
     let status = status(&outcome);
     let TransactionState::TransactionFailed(reason) = status.state else {
@@ -316,7 +316,7 @@ async fn reverts_on_request_or_clean_close(protocol: ProtocolVersion) {
     let (node, mut session) = started(protocol).await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
-    let outcome = session.command(at(1, "REVERT;")).await;
+    let outcome = session.command(command_at(1, "REVERT;")).await;
     assert_eq!(
         status(&outcome).state,
         TransactionState::TransactionReverted
@@ -338,7 +338,7 @@ async fn reverts_on_request_or_clean_close(protocol: ProtocolVersion) {
             .as_array()
             .unwrap()
             .iter()
-            .find(|it| it["id"] == id.as_str())
+            .find(|entry| entry["id"] == id.as_str())
             .unwrap()
             .clone();
         assert_eq!(
@@ -370,7 +370,7 @@ async fn transaction_expires_unless_it_is_renewed(protocol: ProtocolVersion) {
     assert_eq!(only_transaction(&node).await["state"], "OPEN");
     node.post("clock", json!({"advance": "1m"})).await;
     assert_eq!(only_transaction(&node).await["state"], "EXPIRED");
-    let outcome = other.command(at(1, RELAY)).await;
+    let outcome = other.command(command_at(1, RELAY)).await;
     assert!(is_failure(&outcome));
     assert_eq!(status(&outcome).state, TransactionState::TransactionExpired);
     assert!(!exists(&node, "SCHEMA t").await);
@@ -383,7 +383,7 @@ async fn transaction_survives_session_loss(protocol: ProtocolVersion) {
     let (node, mut session) = started(protocol).await;
     let started = command(Some("d"), "BEGIN;");
     let id = status(&session.command(started.clone()).await).transaction_id;
-    let first = at(0, SCHEMA);
+    let first = command_at(0, SCHEMA);
     let executed = session.command(first.clone()).await;
     drop(session);
     node.wait(json!({"sessions": 0})).await;
@@ -392,7 +392,7 @@ async fn transaction_survives_session_loss(protocol: ProtocolVersion) {
     let mut session = Session::open_ready(&node.address(0)).await;
     let recovered = session.command(started).await;
     assert_eq!(recovered.origin, OutcomeOrigin::Recovered);
-    let outcome = session.command(at(1, RELAY)).await;
+    let outcome = session.command(command_at(1, RELAY)).await;
     assert!(matches!(
         &outcome.disposition,
         CommandDisposition::TransactionDetached(detached) if detached.transaction_id == id
@@ -421,7 +421,7 @@ async fn transaction_survives_session_loss(protocol: ProtocolVersion) {
         CommandDisposition::ExecutionReferenceConflict(_)
     ));
     append(&mut session, 1, RELAY).await;
-    assert!(completed(&session.command(at(2, "COMMIT;")).await));
+    assert!(completed(&session.command(command_at(2, "COMMIT;")).await));
     let counts = node.counts().await;
     assert_eq!(counts["applied"][&executed.execution_reference], 1);
 }
@@ -432,7 +432,7 @@ async fn takeover_is_reported_once(protocol: ProtocolVersion) {
     let id = begin(&mut session).await;
     let mut other = Session::open_ready(&node.address(0)).await;
     attached(&mut other, &id).await;
-    let outcome = session.command(at(0, SCHEMA)).await;
+    let outcome = session.command(command_at(0, SCHEMA)).await;
     assert!(matches!(
         &outcome.disposition,
         CommandDisposition::TransactionTakenOver(takeover) if takeover.transaction_id == id
@@ -444,7 +444,7 @@ async fn takeover_is_reported_once(protocol: ProtocolVersion) {
 
     node.post("transaction", json!({"action": "take_over"}))
         .await;
-    let outcome = other.command(at(1, "COMMIT;")).await;
+    let outcome = other.command(command_at(1, "COMMIT;")).await;
     assert!(matches!(
         outcome.disposition,
         CommandDisposition::TransactionTakenOver(_)
@@ -473,10 +473,10 @@ async fn attach_refusal_reasons(protocol: ProtocolVersion) {
     }
     assert!(matches!(
         inspect(&mut bob, Some(&id), None).await,
-        InspectionDisposition::InspectionRejected(it)
-            if it.rejection == InspectionRejection::NotOwner
+        InspectionDisposition::InspectionRejected(rejected)
+            if rejected.rejection == InspectionRejection::NotOwner
     ));
-    assert!(completed(&ann.command(at(0, "COMMIT;")).await));
+    assert!(completed(&ann.command(command_at(0, "COMMIT;")).await));
     let AttachDisposition::TransactionAlreadyFinished(finished) =
         attach(&mut ann, &id).await.disposition
     else {
@@ -487,7 +487,7 @@ async fn attach_refusal_reasons(protocol: ProtocolVersion) {
         TransactionState::TransactionCommitted
     );
     // A command that was never admitted fails permanently.
-    assert!(is_failure(&ann.command(at(0, SCHEMA)).await));
+    assert!(is_failure(&ann.command(command_at(0, SCHEMA)).await));
 }
 
 // rule: X-6, D-1
@@ -500,7 +500,7 @@ async fn leader_change_detaches_transaction(protocol: ProtocolVersion) {
     let id = begin(&mut first).await;
     append(&mut first, 0, SCHEMA).await;
     node.post("leader", json!({"leader": "node-2"})).await;
-    let outcome = first.command(at(1, RELAY)).await;
+    let outcome = first.command(command_at(1, RELAY)).await;
     assert!(matches!(
         outcome.disposition,
         CommandDisposition::LeaderRedirect(_)
@@ -515,19 +515,19 @@ async fn leader_change_detaches_transaction(protocol: ProtocolVersion) {
     ));
     let mut second = Session::open_ready(&node.address(1)).await;
     // Without an attach the session holds nothing.
-    assert!(is_failure(&second.command(at(1, RELAY)).await));
+    assert!(is_failure(&second.command(command_at(1, RELAY)).await));
     attached(&mut second, &id).await;
     append(&mut second, 1, RELAY).await;
     node.post("leader", json!({"leader": "node-1"})).await;
     // The first session is still open but has lost the transaction.
-    let outcome = first.command(at(2, "COMMIT;")).await;
+    let outcome = first.command(command_at(2, "COMMIT;")).await;
     assert!(matches!(
         outcome.disposition,
         CommandDisposition::TransactionTakenOver(_)
     ));
     let mut third = Session::open_ready(&node.address(0)).await;
     attached(&mut third, &id).await;
-    assert!(completed(&third.command(at(2, "COMMIT;")).await));
+    assert!(completed(&third.command(command_at(2, "COMMIT;")).await));
     assert!(exists(&node, "RELAY tr").await);
 }
 
@@ -537,7 +537,7 @@ async fn detached_is_reported_until_attach(protocol: ProtocolVersion) {
     let id = begin(&mut session).await;
     node.post("transaction", json!({"action": "detach"})).await;
     for _ in 0..2 {
-        let outcome = session.command(at(0, SCHEMA)).await;
+        let outcome = session.command(command_at(0, SCHEMA)).await;
         assert!(matches!(
             outcome.disposition,
             CommandDisposition::TransactionDetached(_)
@@ -547,7 +547,7 @@ async fn detached_is_reported_until_attach(protocol: ProtocolVersion) {
     append(&mut session, 0, SCHEMA).await;
     node.post("transaction", json!({"action": "expire", "id": id}))
         .await;
-    assert!(is_failure(&session.command(at(1, "COMMIT;")).await));
+    assert!(is_failure(&session.command(command_at(1, "COMMIT;")).await));
     let (code, _) = node
         .try_post("transaction", json!({"action": "detach"}))
         .await;
@@ -643,7 +643,7 @@ async fn refuses_and_counts_forbidden_requests(protocol: ProtocolVersion) {
             "OpenIngestorRequest": 1,
         })
     );
-    assert!(completed(&session.command(at(0, "COMMIT;")).await));
+    assert!(completed(&session.command(command_at(0, "COMMIT;")).await));
     session.subscribe("CREATE SUBSCRIPTION b TO r;").await;
 }
 
@@ -653,8 +653,8 @@ async fn inspection_lists_operations(protocol: ProtocolVersion) {
     let (_node, mut session) = started(protocol).await;
     assert!(matches!(
         inspect(&mut session, None, None).await,
-        InspectionDisposition::InspectionRejected(it)
-            if it.rejection == InspectionRejection::NoAttachedTransaction
+        InspectionDisposition::InspectionRejected(rejected)
+            if rejected.rejection == InspectionRejection::NoAttachedTransaction
     ));
     let id = begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
@@ -679,7 +679,7 @@ async fn inspection_lists_operations(protocol: ProtocolVersion) {
         let created = &operations[0].contribution;
         assert!(matches!(
             &created.changed_configuration[0].transition,
-            ConfigurationTransition::ConfigurationCreated(it) if it.node.name == "t"
+            ConfigurationTransition::ConfigurationCreated(created) if created.node.name == "t"
         ));
     }
     for (id, operation, reason) in [
@@ -692,7 +692,7 @@ async fn inspection_lists_operations(protocol: ProtocolVersion) {
     ] {
         assert!(matches!(
             inspect(&mut session, id, operation).await,
-            InspectionDisposition::InspectionRejected(it) if it.rejection == reason
+            InspectionDisposition::InspectionRejected(rejected) if rejected.rejection == reason
         ));
     }
     let description = session
@@ -723,7 +723,7 @@ async fn recovers_unknown_commit(protocol: ProtocolVersion) {
     let unknown =
         json!({"disposition": "OutcomeUnknown", "cause": "StillApplying", "execute": true});
     node.post("disposition", unknown).await;
-    let commit = at(1, "COMMIT;");
+    let commit = command_at(1, "COMMIT;");
     let outcome = session.command(commit.clone()).await;
     assert_eq!(
         status(&outcome).state,

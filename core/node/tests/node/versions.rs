@@ -254,7 +254,7 @@ async fn slow_request_reports_progress() {
     session.send_message(interval_request(1, 99)).await;
     assert!(matches!(
         session.reply_to(1).await,
-        ReplyBody::RequestRejected(it) if it.rejection == RequestRejection::InvalidRequest
+        ReplyBody::RequestRejected(rejected) if rejected.rejection == RequestRejection::InvalidRequest
     ));
     node.post(
         "delay",

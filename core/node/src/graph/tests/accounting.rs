@@ -16,7 +16,7 @@ enum Step {
     Settle { delivery: usize, decision: u8 },
     CloseConsumer { consumer: usize },
     CloseProducer { producer: usize, abandon: bool },
-    Pass { nanos: i64 },
+    Advance { nanos: i64 },
     Suspend { suspended: bool },
 }
 
@@ -30,7 +30,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => (0..3_usize, any::<bool>())
             .prop_map(|(producer, abandon)| Step::CloseProducer { producer, abandon }),
         3 => prop_oneof![0..300 * MS, 0..12 * SECOND, Just(61 * SECOND)]
-            .prop_map(|nanos| Step::Pass { nanos }),
+            .prop_map(|nanos| Step::Advance { nanos }),
         1 => any::<bool>().prop_map(|suspended| Step::Suspend { suspended }),
     ];
     proptest::collection::vec(step, 1..80)
@@ -190,7 +190,7 @@ impl Tracker {
                 }
                 self.producers[producer] = self.run.producer("i", "s", 4);
             }
-            Step::Pass { nanos } => self.run.pass(nanos),
+            Step::Advance { nanos } => self.run.advance(nanos),
             Step::Suspend { suspended } => {
                 if suspended {
                     self.run.world.suspend_ingestor(self.run.now, "d", "i");
@@ -258,7 +258,7 @@ impl Tracker {
     /// Acknowledges everything that is left.
     fn finish(&mut self) {
         for _ in 0..10_000 {
-            self.run.pass(11 * SECOND);
+            self.run.advance(11 * SECOND);
             self.take();
             // All outstanding deliveries have expired by now.
             self.open.clear();

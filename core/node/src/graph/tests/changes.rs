@@ -284,20 +284,20 @@ fn paced_simulation_completes() {
             if tick < 50 {
                 let rows: Vec<String> = (0..3)
                     .map(|sensor| {
-                        let at = if sensor == 0 && tick % 5 == 4 {
+                        let occurred_at = if sensor == 0 && tick % 5 == 4 {
                             center.min(origin + tick * 100 * MS) - 400 * 100 * MS
                         } else {
                             center
                         };
                         format!(
                             r#"{{"reading_id": "{tick}-{sensor}", "sensor": "sensor-{sensor}",
-                                "tick": {tick}, "occurred_at": {at}, "value": 1}}"#
+                                "tick": {tick}, "occurred_at": {occurred_at}, "value": 1}}"#
                         )
                     })
                     .collect();
                 tags.push(run.submit(producer, "reading", &format!("[{}]", rows.join(","))));
             }
-            run.pass(25 * MS);
+            run.advance(25 * MS);
             // Consumers settle each delivery one tick later.
             for (consumer, read) in &mut reads {
                 let consumer = *consumer;
@@ -316,7 +316,7 @@ fn paced_simulation_completes() {
                 *read = run.park(consumer);
             }
         }
-        run.pass(SECOND);
+        run.advance(SECOND);
         for tag in tags {
             run.assert_outcome(tag, "Completed");
         }

@@ -195,7 +195,7 @@ fn each_start_installs_new_clock() {
         unpaced.world.clock("d").unwrap().state,
         DomainClockObservedState::UnpacedDomainClock
     );
-    unpaced.pass(SECOND);
+    unpaced.advance(SECOND);
     assert_eq!(ticks(&mut unpaced), []);
 }
 
@@ -219,9 +219,9 @@ fn ticks_start_at_one_and_coalesce() {
     );
     // Twice as fast: a period takes 50 ms.
     assert_eq!(run.world.next_deadline(run.now), Some(Now(NOW.0 + 50 * MS)));
-    run.pass(49 * MS);
+    run.advance(49 * MS);
     assert_eq!(ticks(&mut run), []);
-    run.pass(MS);
+    run.advance(MS);
     let second = ticks(&mut run);
     assert_eq!(second.len(), 1);
     assert_eq!(second[0].tick_id, 2);
@@ -241,7 +241,7 @@ fn ticks_start_at_one_and_coalesce() {
         origin + 1_150 * MS
     );
     run.execute("STOP");
-    run.pass(SECOND);
+    run.advance(SECOND);
     assert_eq!(ticks(&mut run), []);
     assert_eq!(run.world.next_deadline(run.now), None);
     run.execute("START");

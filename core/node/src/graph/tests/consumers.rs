@@ -179,9 +179,9 @@ fn retry_uses_exponential_backoff() {
             EmitterSettlement::Confirmed
         );
         let read = run.park(consumer);
-        run.pass(backoff * MS - 1);
+        run.advance(backoff * MS - 1);
         assert_eq!(run.answer(read), None);
-        run.pass(1);
+        run.advance(1);
         let redelivery = run.answer(read).unwrap().unwrap();
         assert_eq!(redelivery.identity, received.identity);
         assert_eq!(redelivery.batch, received.batch);
@@ -205,9 +205,9 @@ fn ack_timeout_redelivers() {
     let first = run.delivery(one);
     let read = run.park(two);
     // The next attempt follows the timeout and the backoff.
-    run.pass(10 * SECOND + 100 * MS - 1);
+    run.advance(10 * SECOND + 100 * MS - 1);
     assert_eq!(run.answer(read), None);
-    run.pass(1);
+    run.advance(1);
     let second = run.answer(read).unwrap().unwrap();
     assert_eq!(second.identity, first.identity);
     assert_eq!(second.batch, first.batch);
@@ -368,14 +368,14 @@ fn unread_attempt_expires_and_stays_queued() {
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 1);
     let tag = run.submit(producer, "s", &ids(0..1));
-    run.pass(10 * SECOND);
+    run.advance(10 * SECOND);
     let expired = run.delivery(consumer);
     assert_eq!(
         run.settle(consumer, &expired, EmitterBatchDecision::Ack, ""),
         EmitterSettlement::StaleReference
     );
     assert!(run.idle(consumer));
-    run.pass(100 * MS);
+    run.advance(100 * MS);
     let current = run.delivery(consumer);
     assert_eq!(current.identity, expired.identity);
     run.ack(consumer, &current);
@@ -442,7 +442,7 @@ fn sequential_emitter_keeps_order_on_retry() {
     assert!(run.idle(consumer));
     run.settle(consumer, &first, EmitterBatchDecision::Retry, "");
     assert!(run.idle(consumer));
-    run.pass(100 * MS);
+    run.advance(100 * MS);
     let first = run.delivery(consumer);
     assert_eq!(delivered_ids(&run, &first), [0]);
     run.ack(consumer, &first);
@@ -500,9 +500,9 @@ fn batches_do_not_mix_branches() {
     let full = run.delivery(consumer);
     assert_eq!(delivered_ids(&run, &full), [1, 1, 1]);
     assert!(run.idle(consumer));
-    run.pass(100 * MS - 1);
+    run.advance(100 * MS - 1);
     assert!(run.idle(consumer));
-    run.pass(1);
+    run.advance(1);
     let others: Vec<_> = (0..3).map(|_| run.delivery(consumer)).collect();
     let actual: Vec<(Vec<u64>, &str, bool)> = others
         .iter()
@@ -517,7 +517,10 @@ fn batches_do_not_mix_branches() {
     assert!(actual.contains(&(vec![2, 2], "r", false)));
     assert!(actual.contains(&(vec![1], "r", true)));
     assert!(actual.contains(&(vec![1], "q", false)));
-    let unbranched = others.iter().find(|it| it.source_relay == "q").unwrap();
+    let unbranched = others
+        .iter()
+        .find(|received| received.source_relay == "q")
+        .unwrap();
     assert_eq!(unbranched.branch_fingerprint, None);
     // Fingerprints are opaque.
     assert_eq!(full.branch_fingerprint.unwrap().len(), 32);
@@ -742,7 +745,7 @@ fn all_types_round_trip() {
     let domain = world.domains.remove("conformance").unwrap();
     // The harness calls its domain `d`.
     world.domains.insert("d".to_string(), domain);
-    let mut run = Run::of(world);
+    let mut run = Run::from_world(world);
     let rows = r#"[
       {"id": 1, "tenant": "acme", "u8v": 255, "i8v": 127, "u16v": 65535, "i16v": 32767,
           "u32v": 4294967295, "i32v": 2147483647,
@@ -778,20 +781,20 @@ fn all_types_round_trip() {
         let schema = super::super::fields::arrow_schema(fields);
         super::super::ipc::read_batch(&schema, 10, &input).unwrap()
     };
-    let mut at = 0;
+    let mut offset = 0;
     for members in [2, 1] {
         let received = run.delivery(consumer);
         assert_eq!(received.members, members);
         assert_eq!(received.source_relay, "typed_rows");
         assert!(received.branch_fingerprint.is_some());
         let batch = decode_batch(&run, "typed_out_row", &received);
-        let input = input.slice(at, batch.num_rows());
+        let input = input.slice(offset, batch.num_rows());
         for (column, input) in input.columns().iter().enumerate() {
             assert_eq!(batch.column(column).to_data(), input.to_data(), "{column}");
         }
         // echo is the id again.
         assert_eq!(batch.column(21), batch.column(0));
-        at += batch.num_rows();
+        offset += batch.num_rows();
         run.ack(consumer, &received);
     }
     run.assert_outcome(tag, "Completed");

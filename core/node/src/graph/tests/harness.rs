@@ -32,9 +32,11 @@ pub(crate) struct Run {
 pub(crate) fn outcome(disposition: &SubmissionDisposition) -> String {
     match disposition {
         SubmissionDisposition::SubmissionCompleted => "Completed".to_string(),
-        SubmissionDisposition::SubmissionNotAdmitted(it) => format!("{:?}", it.refusal),
-        SubmissionDisposition::SubmissionFailed(it) => format!("{:?}", it.failure),
-        SubmissionDisposition::SubmissionOutcomeUnknown(it) => format!("Unknown{:?}", it.cause),
+        SubmissionDisposition::SubmissionNotAdmitted(detail) => format!("{:?}", detail.refusal),
+        SubmissionDisposition::SubmissionFailed(detail) => format!("{:?}", detail.failure),
+        SubmissionDisposition::SubmissionOutcomeUnknown(detail) => {
+            format!("Unknown{:?}", detail.cause)
+        }
     }
 }
 
@@ -69,10 +71,10 @@ impl Run {
         for statement in statements {
             execute_ok(&mut world, statement);
         }
-        Self::of(world)
+        Self::from_world(world)
     }
 
-    pub(crate) fn of(world: World) -> Self {
+    pub(crate) fn from_world(world: World) -> Self {
         Self {
             world,
             now: NOW,
@@ -98,7 +100,7 @@ impl Run {
     }
 
     /// Advances time, stopping at each deadline.
-    pub(crate) fn pass(&mut self, nanos: i64) {
+    pub(crate) fn advance(&mut self, nanos: i64) {
         let end = Now(self.now.0 + nanos);
         while let Some(due) = self.world.next_deadline(self.now).filter(|due| *due <= end) {
             assert!(due > self.now, "a deadline does not pass");
@@ -212,8 +214,7 @@ impl Run {
 
     /// Removes and returns a submission's recorded outcome.
     pub(crate) fn take_outcome(&mut self, tag: Tag) -> Option<(String, String)> {
-        let has_tag =
-            |effect: &Effect| matches!(effect, Effect::Submission { tag: of, .. } if *of == tag);
+        let has_tag = |effect: &Effect| matches!(effect, Effect::Submission { tag: effect_tag, .. } if *effect_tag == tag);
         let index = self.seen.iter().position(has_tag)?;
         let Effect::Submission {
             disposition,
@@ -249,8 +250,7 @@ impl Run {
 
     /// The answer to a read: None while it is parked, Some(None) when the consumer ended.
     pub(crate) fn answer(&mut self, read: Tag) -> Option<Option<EmitterBatchReceived>> {
-        let has_tag =
-            |effect: &Effect| matches!(effect, Effect::Read { tag: of, .. } if *of == read);
+        let has_tag = |effect: &Effect| matches!(effect, Effect::Read { tag: effect_tag, .. } if *effect_tag == read);
         let index = self.seen.iter().position(has_tag)?;
         match self.seen.remove(index) {
             Effect::Read { received, .. } => Some(received),

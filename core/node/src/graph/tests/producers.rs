@@ -247,7 +247,7 @@ fn batch_waits_for_a_consumer_without_limit() {
     let tags: Vec<_> = (0..40)
         .map(|id| run.submit(producer, "s", &ids(id * 16..(id + 1) * 16)))
         .collect();
-    run.pass(3_600 * SECOND);
+    run.advance(3_600 * SECOND);
     let consumer = run.consumer("e", "s", 1);
     for tag in tags {
         run.assert_pending(tag);
@@ -269,12 +269,12 @@ fn inactive_batch_times_out() {
     ]);
     let producer = run.producer("i", "s", 4);
     let tag = run.submit(producer, "s", &ids(0..1));
-    run.pass(60 * SECOND - 1);
+    run.advance(60 * SECOND - 1);
     run.assert_pending(tag);
-    run.pass(1);
+    run.advance(1);
     run.assert_outcome(tag, "AckTimedOut");
     // The rows are still delivered, but no longer tracked.
-    run.pass(240 * SECOND);
+    run.advance(240 * SECOND);
     let consumer = run.consumer("e", "s", 4);
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
@@ -456,9 +456,9 @@ fn suspend_and_resume_ingestor() {
         .iter()
         .filter_map(|effect| match effect {
             Effect::Admission {
-                producer: of,
+                producer: subject,
                 admission,
-            } if *of == producer => Some(*admission),
+            } if *subject == producer => Some(*admission),
             _ => None,
         })
         .collect();
@@ -676,7 +676,7 @@ fn branches_flush_by_time_or_size() {
     run.seen.clear();
     let rows = r#"[{"id": 1}, {"id": 2}, {"id": 1}]"#;
     let first = run.submit(producer, "s", rows);
-    run.pass(30 * MS);
+    run.advance(30 * MS);
     let second = run.submit(producer, "s", r#"{"id": 1}"#);
     assert!(rows_seen(&mut run, &opened).is_empty());
     // The branch of 1 is full with its fourth row.
@@ -689,9 +689,9 @@ fn branches_flush_by_time_or_size() {
     run.assert_outcome(third, "Completed");
     run.assert_pending(first);
     // 200 ms of the domain's time are 50 ms of UTC.
-    run.pass(20 * MS - 1);
+    run.advance(20 * MS - 1);
     run.assert_pending(first);
-    run.pass(1);
+    run.advance(1);
     run.assert_outcome(first, "Completed");
     assert_eq!(rows_seen(&mut run, &opened)[4], "ROW [id=u64:2] id=u64:2");
 }
@@ -810,9 +810,9 @@ fn invalid_data_is_refused() {
             .position(|window| window == needle)
             .unwrap()
     };
-    let corrupt = |at: usize, bytes: &[u8]| {
+    let corrupt = |offset: usize, bytes: &[u8]| {
         let mut stream = valid_stream.clone();
-        stream[at..at + bytes.len()].copy_from_slice(bytes);
+        stream[offset..offset + bytes.len()].copy_from_slice(bytes);
         stream
     };
     let offsets = find_offset(&[0, 0, 0, 0, 4, 0, 0, 0, 8, 0, 0, 0]);

@@ -468,10 +468,10 @@ fn compressed_and_damaged_streams_never_crash() {
     let mut world = world(BRANCHED);
     let valid_stream = stream(&[record_batch(columns())]);
     // Corrupting any single byte must not cause a panic.
-    for at in 0..valid_stream.len() {
+    for index in 0..valid_stream.len() {
         for flip in [1, 0x80, 0xff] {
             let mut invalid_stream = valid_stream.clone();
-            invalid_stream[at] ^= flip;
+            invalid_stream[index] ^= flip;
             let _ = world.publish_ipc(NOW, "d", "r", &invalid_stream);
         }
     }

@@ -86,7 +86,7 @@ fn show_create_round_trips() {
         ("EMITTER", "typed_out"),
     ] {
         let show = format!("SHOW CREATE {kind} {name};");
-        let at = |world: &mut World, query: &str| {
+        let execute = |world: &mut World, query: &str| {
             let result = world.execute(NOW, &cluster(), Some("conformance"), query);
             assert_ne!(
                 result.disposition,
@@ -96,9 +96,9 @@ fn show_create_round_trips() {
             );
             result.message
         };
-        let text = at(&mut world, &show);
-        at(&mut second_world, &text);
-        assert_eq!(at(&mut second_world, &show), text);
+        let text = execute(&mut world, &show);
+        execute(&mut second_world, &text);
+        assert_eq!(execute(&mut second_world, &show), text);
     }
 }
 

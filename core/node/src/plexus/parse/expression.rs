@@ -33,12 +33,12 @@ impl Parser<'_> {
     /// Parses a whole expression. An unsupported one is skipped, so that the rest of the statement
     /// is still checked.
     pub(super) fn expression(&mut self) -> Parsed<Expr> {
-        let first = self.at;
+        let first = self.position;
         let start = self.start();
         match self.disjunction() {
             Err(error) if matches!(error.kind, ErrorKind::Unsupported(_)) => {
                 self.skipped.get_or_insert(error);
-                self.at = first;
+                self.position = first;
                 self.skip_expression();
                 self.finish(ExprKind::Null, start)
             }
@@ -63,11 +63,11 @@ impl Parser<'_> {
                 TokenKind::Symbol(_) | TokenKind::Other => closes,
                 TokenKind::Word if is_reserved(text) => {
                     is_any(&["END", "TRUE", "FALSE", "NULL"])
-                        || self.is_symbol_at(self.at.wrapping_sub(1), Symbol::Dot)
+                        || self.is_symbol_at(self.position.wrapping_sub(1), Symbol::Dot)
                 }
                 _ => true,
             };
-            self.at += 1;
+            self.position += 1;
         }
     }
 
@@ -235,7 +235,7 @@ impl Parser<'_> {
             Some(TokenKind::Quantity { .. }) => self.duration_literal()?,
             Some(TokenKind::Word | TokenKind::QuotedName) => self.word_operand()?,
             Some(TokenKind::Symbol(Symbol::Open)) => {
-                self.at += 1;
+                self.position += 1;
                 let inner = self.nested(Self::disjunction)?;
                 self.expect_symbol(Symbol::Close)?;
                 inner.kind
@@ -267,7 +267,7 @@ impl Parser<'_> {
         while let Some((value, unit)) = self.quantity() {
             nanos =
                 nanos.and_then(|nanos| nanos.checked_add(units::parse_duration_part(value, unit)?));
-            self.at += 1;
+            self.position += 1;
         }
         let Some(nanos) = nanos.filter(|nanos| i64::try_from(*nanos).is_ok()) else {
             let message = "expected a duration such as 1h 30m, in ns, us, ms, s, m, h and d, \
@@ -287,10 +287,10 @@ impl Parser<'_> {
             return Ok(ExprKind::Null);
         }
         let name = self.bare_field()?;
-        if self.is_symbol_at(self.at, Symbol::Dot) {
+        if self.is_symbol_at(self.position, Symbol::Dot) {
             return self.scoped_field(&name);
         }
-        if !self.is_symbol_at(self.at, Symbol::Open) {
+        if !self.is_symbol_at(self.position, Symbol::Open) {
             return Ok(ExprKind::Field {
                 source: Source::Bare,
                 name: name.text,
@@ -324,7 +324,7 @@ impl Parser<'_> {
             }
             _ => return self.refuse("unknown scope; use input, message, output or error", start),
         };
-        self.at += 1;
+        self.position += 1;
         let name = self.quotable_field()?.text;
         if source == Source::Error {
             match name.as_str() {
@@ -343,7 +343,7 @@ impl Parser<'_> {
 
     /// Parses a field name without a scope, where a reserved word needs backquotes.
     pub(super) fn bare_field(&mut self) -> Parsed<Name> {
-        let reserved = self.word_at(self.at).is_some_and(is_reserved);
+        let reserved = self.word_at(self.position).is_some_and(is_reserved);
         let name = self.quotable_field()?;
         if reserved {
             let message = format!("{name} is a reserved word; as a field, write it in backquotes");

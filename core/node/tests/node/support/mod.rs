@@ -515,12 +515,12 @@ impl Session {
 
     /// Waits for the reply to a request, buffering other frames.
     pub(crate) async fn reply_to(&mut self, request_id: u64) -> ReplyBody {
-        if let Some(at) = self
+        if let Some(index) = self
             .replied
             .iter()
             .position(|reply| reply.request_id == request_id)
         {
-            return self.replied.remove(at).unwrap().body;
+            return self.replied.remove(index).unwrap().body;
         }
         loop {
             match self.frame().await.unwrap() {
