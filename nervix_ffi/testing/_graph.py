@@ -100,6 +100,10 @@ class IsolatedGraph:
         """Return whether a statement is about a part that does not run."""
         return f"{head.kind} {head.name}" in self._omitted
 
+    def mentions_omitted(self, outline: Outline) -> bool:
+        """Return whether a statement names an ingestor or emitter that does not run."""
+        return any(f"{kind} {name}" in self._omitted for kind, name in pairwise(outline.words))
+
     def warn(self) -> None:
         """Emit one warning for all omitted parts."""
         if self._omitted:
@@ -136,6 +140,8 @@ class IsolatedGraph:
                 self._started.add(domain)
             elif head.verb == "upload":
                 text = self._locate_upload(outline)
+        elif self._loopback and is_check(outline):
+            domain = self.domain or next(reversed(self.domains), None)
         else:
             return
         self.stages.append(Stage(domain, [replace(statement, text=text)], transactional=False))
@@ -233,6 +239,14 @@ class IsolatedGraph:
         )
         padding = "\n" * outline.text.count("\n", 0, offset)  # Keeps line numbers in errors right.
         return f"{create} {source} SCHEMA {schema} {_CLIENT_MODE} {padding}{routes}"
+
+
+def is_check(outline: Outline) -> bool:
+    """Return whether a statement changes nothing in a test, but the node can validate it."""
+    head = outline.head
+    if head.verb in ("show", "describe"):
+        return not outline.words[1].startswith("transaction")
+    return head[:2] in (("create", "subscription"), ("drop", "domain"))
 
 
 def _creation_rank(model: tuple[Statement, Outline]) -> int:

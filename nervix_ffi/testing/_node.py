@@ -25,7 +25,7 @@ from nervix_ffi._plexus.statements import Statement
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.errors import Error
 from nervix_ffi.testing._environ import environ_for
-from nervix_ffi.testing._graph import IsolatedGraph
+from nervix_ffi.testing._graph import IsolatedGraph, is_check
 
 #: The environment variable that overrides the path of the node executable.
 VARIABLE = "NERVIX_LOOPBACK"
@@ -192,7 +192,8 @@ class LoopbackNode:
             self._load(graph, statement, domain)
 
     def _load(self, graph: IsolatedGraph, statement: Statement, domain: str | None) -> None:
-        head = Outline(statement.text).head
+        outline = Outline(statement.text)
+        head = outline.head
         try:
             if head.verb == "upload":
                 with self.connect(domain=domain) as session:
@@ -200,11 +201,14 @@ class LoopbackNode:
             else:
                 # Unlike a session, the control endpoint leaves the node's counters at zero.
                 scope = {} if domain is None else {"domain": domain}
-                self.control("execute", statement=statement.text, **scope)
+                action = "check_subscription" if head.kind == "subscription" else "execute"
+                self.control(action, statement=statement.text, **scope)
         except (LoopbackError, Error) as error:
             if head.verb in ("alter", "drop") and graph.is_omitted(head):
                 return
             feature = error.unsupported if isinstance(error, LoopbackError) else None
+            if is_check(outline) and (feature or graph.mentions_omitted(outline)):
+                return
             lacks = f"the loopback node lacks {feature}"
             # Every valid CREATE of another kind is either supported or already left out.
             if feature and head.verb == "create" and head.kind in ("ingestor", "emitter"):

@@ -35,6 +35,9 @@ CREATE FUTURE SINK EMITTER outbox FROM letters TO broker;
 ALTER EMITTER outbox SET FLUSH IMMEDIATE;
 COMMIT;
 BACKUP CLUSTER TO 'all';
+CREATE SUBSCRIPTION watch TO letters DROPPING;
+CREATE SUBSCRIPTION odd TO letters WHERE length(body) > 0;
+DESCRIBE RELAY letters; DESCRIBE JUNCTION sort; DESCRIBE INGESTOR joined; SHOW TRANSACTIONS;
 """
 
 
@@ -104,6 +107,8 @@ def test_server_keeps_processors_but_nothing_external() -> None:
         ("TOPIC INGESTOR inbox", "TOPIC INGESTR inbox"),
         ("'f') UNBRANCHED", "'f') UNBRANCHD"),
         ("DOMAIN Mail;", "DOMAIN Mail PLACMENT NEUTRAL;"),
+        ("DROPPING", "DROPING"),
+        ("DESCRIBE RELAY", "DESCRIBE RELYA"),
         ("USE Mail;", "USE Mail; STRAT;"),
     ],
 )

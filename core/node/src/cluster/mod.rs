@@ -46,7 +46,7 @@ use crate::faults::trace::Trace;
 use crate::faults::{Faults, Scope};
 use crate::graph::{
     ClusterStatus, DeliveryMode, Effect, NodeStatus, Now, Published, RowsPayload, StatementResult,
-    SubscriptionId, World,
+    SubscribeError, SubscriptionId, World,
 };
 use crate::plexus::parse::parse_as;
 use crate::plexus::split;
@@ -541,6 +541,18 @@ impl Cluster {
         statement: &str,
     ) -> StatementResult {
         self.update(|state| self.run(state, &status(state), domain, statement))
+    }
+
+    /// Checks a CREATE SUBSCRIPTION statement without opening the subscription.
+    pub(crate) fn check_subscription(
+        &self,
+        domain: &str,
+        statement: &str,
+    ) -> Result<(), SubscribeError> {
+        let world = &mut self.state.lock().world;
+        let opened = world.subscribe(domain, statement)?;
+        world.unsubscribe(opened.id);
+        Ok(())
     }
 
     /// Runs a statement and notifies sessions of its effects.

@@ -1,5 +1,6 @@
 //! Actions that publish rows, run statements, and change executions and transactions.
 
+use nervix_wire::types::Diagnostic;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
@@ -32,6 +33,19 @@ struct TransactionBody {
     action: String,
 }
 
+fn refusal(summary: &str, diagnostics: &[Diagnostic], unsupported: Option<String>) -> ControlError {
+    let details = diagnostics
+        .iter()
+        .map(|diagnostic| diagnostic.message.as_str());
+    let mut parts = vec!["the statement failed", summary];
+    parts.extend(details.filter(|detail| *detail != summary));
+    let message = parts.join(": ");
+    match unsupported {
+        Some(feature) => ControlError::Unsupported { message, feature },
+        None => ControlError::BadRequest(message),
+    }
+}
+
 impl Control {
     pub(super) fn relay_fields(&self, query: Option<&str>) -> Result<Value> {
         let query = query.unwrap_or_default();
@@ -60,20 +74,20 @@ impl Control {
             Disposition::Completed { already_existed } => {
                 Ok(json!({ "message": result.message, "already_existed": already_existed }))
             }
-            Disposition::Failed => {
-                let details = result
-                    .diagnostics
-                    .iter()
-                    .map(|diagnostic| diagnostic.message.as_str());
-                let mut parts = vec!["the statement failed", &result.message];
-                parts.extend(details.filter(|detail| *detail != result.message));
-                let message = parts.join(": ");
-                match result.unsupported {
-                    Some(feature) => Err(ControlError::Unsupported { message, feature }),
-                    None => bad_request(message),
-                }
-            }
+            Disposition::Failed => Err(refusal(
+                &result.message,
+                &result.diagnostics,
+                result.unsupported,
+            )),
         }
+    }
+
+    pub(super) fn check_subscription(&self, body: Body) -> Result<Value> {
+        let ExecuteBody { statement, domain } = body.parse()?;
+        self.cluster
+            .check_subscription(&domain.unwrap_or_default(), &statement)
+            .map_err(|error| refusal(&error.message, &error.diagnostics, error.unsupported))?;
+        Ok(json!({}))
     }
 
     pub(super) fn remove_domain(&self, body: Body) -> Result<Value> {

@@ -162,6 +162,7 @@ impl Control {
         let body = Body::from_json(&body)?;
         match path {
             "execute" => self.execute(body),
+            "check_subscription" => self.check_subscription(body),
             "remove_domain" => self.remove_domain(body),
             "expire" => self.expire(body),
             "transaction" => self.change_transaction(body),

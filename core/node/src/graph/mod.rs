@@ -128,6 +128,8 @@ pub(crate) struct SubscribeError {
     pub refusal: SubscriptionRefusal,
     pub message: String,
     pub diagnostics: Vec<Diagnostic>,
+    /// The feature that the node lacks, if that is the cause.
+    pub unsupported: Option<String>,
 }
 
 impl SubscribeError {
@@ -135,12 +137,13 @@ impl SubscribeError {
         let Failure {
             message,
             diagnostics,
-            ..
+            unsupported,
         } = failure;
         Self {
             refusal,
             message,
             diagnostics,
+            unsupported,
         }
     }
 }

@@ -1412,10 +1412,9 @@ impl<'a> Parser<'a> {
         } else {
             self.expect_kind([Kind::Relay, Kind::Ingestor, Kind::Emitter, Kind::Resource])?
         };
-        Ok(Statement::Describe {
-            kind,
-            name: self.existing_name(kind)?,
-        })
+        let name = self.existing_name(kind)?;
+        self.refuse_unsupported(&["VERSION", "WHERE"])?;
+        Ok(Statement::Describe { kind, name })
     }
 
     fn backup(&mut self) -> Parsed<Statement> {
