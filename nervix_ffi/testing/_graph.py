@@ -184,6 +184,8 @@ class IsolatedGraph:
     def _adapt(self, statement: Statement, outline: Outline) -> str | None:
         """Return the text to run instead of a model statement, or None to leave it out."""
         head = outline.head
+        if self._loopback and is_check(outline):
+            return statement.text
         if _is_misspelt_endpoint(outline):
             raise InvalidArgumentError(
                 f"{statement}: expected CLIENT PRODUCER INGESTOR or CLIENT CONSUMER EMITTER"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import struct
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -183,13 +184,23 @@ def cases(draw: st.DrawFn) -> Case:
 
 def to_arrow(kind: Kind, values: list[Any]) -> pa.Array:
     """Build an array of canonical values, keeping every bit of a float."""
+    if kind.element is None:
+        storage = {"F32": "U32", "F64": "U64", "DATETIME": "I64"}.get(kind.name, kind.name)
+        return pa.array(values, ARROW[storage]).view(kind.arrow())
+    lists = [_zero(kind) if value is None else value for value in values]
+    elements = to_arrow(kind.element, [element for each in lists for element in each])
+    mask = pa.array([value is None for value in values], pa.bool_())
+    if kind.name == "ARRAY":
+        return pa.FixedSizeListArray.from_arrays(elements, type=kind.arrow(), mask=mask)
+    offsets = pa.array([0, *accumulate(map(len, lists))], pa.int32())
+    return pa.ListArray.from_arrays(offsets, elements, type=kind.arrow(), mask=mask)
 
-    def storage(kind: Kind) -> Kind:
-        if kind.element is not None:
-            return kind._replace(element=storage(kind.element))
-        return Kind({"F32": "U32", "F64": "U64", "DATETIME": "I64"}.get(kind.name, kind.name))
 
-    return pa.array(values, storage(kind).arrow()).view(kind.arrow())
+def _zero(kind: Kind) -> Any:
+    """Return the value that pads a null list."""
+    if kind.element is not None:
+        return [_zero(kind.element)] * kind.length
+    return {"BOOL": False, "STRING": "", "BYTES": b""}.get(kind.name, 0)
 
 
 def to_table(fields: list[Field], rows: list[dict[str, Any]]) -> pa.Table:
