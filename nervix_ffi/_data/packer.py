@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import ctypes
 import struct
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime, timedelta, timezone
-from itertools import chain
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.batch import to_batch
@@ -54,13 +55,14 @@ class RowPacker:
     def __init__(self, schema: Schema, cast: bool, writer: CData) -> None:
         self._schema = schema
         self._cast = cast
-        fields = chain.from_iterable(
-            (field.name, bool(field.nullable), b"".join(map(_describe, field.levels)))
+        # The keys of a dict literal are interned, and compare faster with interned names.
+        fields = tuple(
+            (sys.intern(field.name), field.nullable, b"".join(map(_describe, field.levels)))
             for field in schema.fields
         )
         self.append: Callable[[int, object], bool]
         self._pack: Callable[[object], bytes | None]
-        self._pack, self.append = _bind((tuple(fields), _TIMES, address_of(writer), writer))
+        self._pack, self.append = _bind((fields, _TIMES, address_of(writer), writer))
 
     def pack(self, row: object) -> bytes:
         """Return a packed copy of a row.
@@ -72,7 +74,10 @@ class RowPacker:
         cells = as_dict(row)
         if cells is None:
             raise TypeError(f"a row must be a dict or a model, not {type(row).__name__}")
-        packed = self._pack(cells) or self._pack(snapshot(cells))
+        packed = self._pack(cells)
+        if packed is None:
+            with suppress(RecursionError):  # The conversion refuses a list that contains itself.
+                packed = self._pack(snapshot(cells))  # Unwraps enums, UUIDs and numpy values.
         if packed is not None:
             return packed
         try:

@@ -178,6 +178,9 @@ class Endpoint(Uncopyable):
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
+    def _deliver(self) -> None:
+        """Run the callbacks and warnings that are due. Only a producer has any."""
+
     def ensure_open(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> None:
@@ -203,7 +206,8 @@ class Endpoint(Uncopyable):
         """Wait until an endpoint that STOP ended is reopened, if the user opted in (B-16)."""
         if self._reopens:
             try:
-                wait(handle, getattr(lib, f"nxx_{self._kind}_reopen"), deadline, TOKEN)
+                reopen = getattr(lib, f"nxx_{self._kind}_reopen")
+                wait(handle, reopen, deadline, TOKEN, between=self._deliver)
             except ReopenRequiredError as final:
                 error = final
             else:

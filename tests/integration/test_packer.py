@@ -97,6 +97,13 @@ def refusal_of(function, row):
     return None
 
 
+def test_list_that_contains_itself_is_refused(endpoints):
+    cycle = []
+    cycle.append(cycle)
+    with endpoints[0].writer() as writer, pytest.raises(errors.DataError):
+        writer.write({"id": 1, "f15": cycle})
+
+
 @settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 @given(rows=st.lists(ROWS, min_size=4, max_size=8), cast=st.booleans())
 @example(rows=[{}, {"id": True}, {"id": 1, "other": None}, {"id": 1, "f8": 0.1}], cast=False)
