@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
@@ -11,8 +12,8 @@ from typing import Any
 import nervix_ffi
 from nervix_ffi import ClosedError, CommandFailed, Delivery, Session
 from nervix_ffi.testing import LoopbackError, LoopbackNode
-from tests.support import DOMAIN, connect, publish
-from tests.support.endpoints import COMBINED_GRAPH, consumer, producer, rows
+from tests.support import DOMAIN, connect, eventually, publish
+from tests.support.endpoints import COMBINED_GRAPH, consumer, override_reply, producer, rows
 
 GRAPH = f"""
 CREATE PACED DOMAIN paced WITH PERIOD 1h SKEW 1h; USE paced; START;
@@ -292,6 +293,35 @@ class World:
             yield writer
             writer.write(self.rows()[0])
             writer.flush(timeout=TIMEOUT_S)
+
+    def _make_failed_writer(self) -> Iterator[Any]:
+        """A writer with a failure to deliver. Its callback or a flush must report that."""
+        failures: list[nervix_ffi.FailedRows] = []
+        writer = self.producer.writer(on_failure=failures.append)
+        override_reply(self.node, "SubmitBatchRequest", "Draining")
+        row = self.rows()[0]
+        eventually(writer.write(row).done)
+        yield writer
+        try:
+            writer.close(timeout=TIMEOUT_S)
+        except nervix_ffi.NotAdmitted as error:
+            failures = list(error.failed_rows)
+        assert [failure.rows for failure in failures] == [[row]]
+
+    def _make_signalled_writer(self) -> Iterator[Any]:
+        """A writer that the signal handler writes to, before it raises KeyboardInterrupt."""
+
+        def write_and_interrupt(*_: object) -> None:
+            receipts.append(writer.write(self.rows()[0], timeout=TIMEOUT_S))
+            raise KeyboardInterrupt
+
+        writer = self.producer.writer(batch_rows=1, buffer_batches=1, ordered=True)
+        receipts = [writer.write(row) for row in self.rows()]
+        signal.signal(signal.SIGINT, write_and_interrupt)
+        yield writer
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        writer.close(timeout=TIMEOUT_S)
+        assert all(receipt.outcome.completed for receipt in receipts)
 
     def _make_receipt(self) -> Iterator[Any]:
         receipt = self.writer.write(self.rows()[0])
