@@ -143,10 +143,6 @@ impl Header {
         if let Some(object) = base.and_then(|base| self.object(base)) {
             return (format!("Param::HandleOut({object})"), 1);
         }
-        let base = base.and_then(|base| base.strip_prefix("const "));
-        if let Some(object) = base.and_then(|base| self.object(base)) {
-            return (format!("Param::Handles({object})"), 2);
-        }
         let pointee = kind.strip_suffix('*');
         let base = pointee.map(|base| base.trim_start_matches("const "));
         if let Some(object) = base.and_then(|base| self.object(base)) {

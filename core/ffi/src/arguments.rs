@@ -439,25 +439,6 @@ fn check_length(name: &str, len: usize) -> FfiResult {
     }
 }
 
-/// An array of object pointers.
-impl<'a, T> Buffer for Vec<&'a T> {
-    type Pointer = *const *const T;
-    type Length = usize;
-
-    unsafe fn read(name: &'static str, pointer: *const *const T, len: usize) -> FfiResult<Self> {
-        let bytes = len.saturating_mul(size_of::<*const T>());
-        // SAFETY: guaranteed by the caller.
-        let pointers: &[u8] = unsafe { Buffer::read(name, pointer.cast(), bytes) }?;
-        let (pointers, _) = pointers.as_chunks();
-        let objects = pointers.iter().map(|slot| {
-            let object = usize::from_ne_bytes(*slot) as *const T;
-            // SAFETY: the host's objects live as long as the call.
-            unsafe { object.as_ref::<'a>() }.ok_or_else(|| invalid(format!("{name} holds NULL")))
-        });
-        objects.collect()
-    }
-}
-
 /// Implements [`Buffer`] for a type in terms of another implementation.
 macro_rules! buffers {
     ($($(#[$attr:meta])* $type:ty, $pointer:ty:

@@ -206,18 +206,6 @@ impl Harness<'_> {
                 arguments.passed.push(address);
                 Argument::Handle(*object, address)
             }
-            Param::Handles(object) => {
-                let count = self.one(u, &[2, 1, 0, 3])?;
-                let handles: Result<Vec<u64>> = (0..count)
-                    .map(|_| self.handle(u, function, *object))
-                    .collect();
-                let handles = handles?;
-                arguments.complete &= handles.iter().all(|handle| *handle != 0);
-                let bytes: Vec<u8> = handles.iter().flat_map(|one| one.to_ne_bytes()).collect();
-                let mut memory = Memory::with_bytes(&bytes, misalignment);
-                arguments.passed.extend([memory.address(), count]);
-                Argument::Read(memory)
-            }
             Param::HandleOut(object) => {
                 let mut output = output(self, u, 8)?;
                 arguments.passed.push(output.address());

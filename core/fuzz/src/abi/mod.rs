@@ -46,8 +46,6 @@ pub enum Returns {
 #[derive(Debug)]
 pub enum Param {
     Handle(Object),
-    /// An array of handles and its length.
-    Handles(Object),
     HandleOut(Object),
     /// A pointer and a length.
     Text,
