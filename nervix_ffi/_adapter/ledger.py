@@ -436,12 +436,11 @@ def nxx_flush_failure(pointer: CData, index: int, out: CData) -> bool:
 
 
 @replacement
-def nxx_flush_acknowledge(pointer: CData) -> CData:
+def nxx_flush_acknowledge(pointer: CData) -> None:
     flush: _Flush = _get(pointer)
     with flush.ledger.lock:
         for batch in flush.failures:
             flush.ledger.unreported.pop(batch, None)
-    return NULL
 
 
 @replacement

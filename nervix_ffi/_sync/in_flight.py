@@ -56,7 +56,7 @@ class InFlight(Uncopyable, Generic[Tag]):
         #: A key that was copied to ``_finished``, so that the core can forget it.
         self._copied = 0
         self._closed = False
-        shutdown.track(self, self._group)
+        self._finalizer = shutdown.track(self, self._group)
 
     def __len__(self) -> int:
         return len(self._group.submissions)
@@ -167,6 +167,8 @@ class InFlight(Uncopyable, Generic[Tag]):
                 self.producer._wait(submission, lib.nxx_submission_wait, deadline, TOKEN)
         self._closed = True
         check(lib.nxx_group_close(self._group.pointer))
+        if not self:  # Otherwise Ctrl-C could still keep the caller from seeing a failure.
+            self._finalizer.detach()
         return self._take(every=True)
 
     def _peek(self, *, every: bool) -> list[int]:

@@ -13,11 +13,11 @@ from nervix_ffi._data.batch import Batch, BatchData, IpcData, is_ipc, to_batch
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._files.batches import collect_errors, count_rows, is_single_pass, iter_batches
 from nervix_ffi._files.options import ReadOptions
+from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import check as check_error
 from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._results.load import LoadRecord, LoadResult, LoadSource, Resend
 from nervix_ffi._results.submission import SubmissionOutcome, read_submission, to_exception
@@ -296,6 +296,7 @@ class Producer(Endpoint):
                 collect(wait=ordered)
             while batches:
                 collect(wait=True)
+            batches.close()
             record.check_end()
             result = record.result(reader.position)
             if not (check and (failures := record.failures())):
@@ -586,7 +587,7 @@ class Producer(Endpoint):
         if first := next(iter(outcomes), None):
             error = to_exception(first, submissions, count)
             error.failed_rows = failed_rows
-            check_error(lib.nxx_flush_acknowledge(flush))
+            call_atomically(lib.nxx_flush_acknowledge, flush)
             raise error
 
 
@@ -670,9 +671,11 @@ class Submission(Uncopyable):
             while (outcome := self.outcome) is None:
                 self.producer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
             if not outcome.completed:
-                self.ignore_failure()
+                failure = to_exception(outcome)
+                # Last, so that the producer still reports the batch if Ctrl-C comes first.
+                call_atomically(lib.nxx_submission_dismiss, self._pointer)
                 if check:
-                    raise to_exception(outcome)
+                    raise failure
         except Error as error:
             error.submission = self
             raise

@@ -41,7 +41,7 @@ async def test_immediate_retry_keeps_its_resource(api: Any, node: LoopbackNode, 
 
 
 @both_apis
-async def test_debug_log_shows_commands_and_batches(
+async def test_debug_log_shows_commands_but_no_batches(
     api: Any, node: LoopbackNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG, "nervix_ffi")
@@ -52,7 +52,7 @@ async def test_debug_log_shows_commands_and_batches(
         outcome = await session.execute("CREATE USER ada WITH PASSWORD $1;", ["xyzzy"], check=False)
         await producer.send(rows(1))
     assert outcome.reference in caplog.text
-    assert "quick" in caplog.text
+    assert "quick" not in caplog.text, "a handler that ships logs would feed on its own batches"
     assert "xyzzy" not in caplog.text
 
 

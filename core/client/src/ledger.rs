@@ -210,9 +210,10 @@ impl Flush {
     }
 
     /// Marks the failures that were read as reported.
-    pub fn acknowledge(&self) -> Result<(), Error> {
+    pub fn acknowledge(&self) {
         let Ledger { session, id } = &*self.ledger;
-        session.enter(|engine, _| engine.acknowledge_flush(*id, self.id))
+        // A session that has failed, or belongs to the parent process, reports nothing.
+        let _ = session.enter(|engine, _| engine.acknowledge_flush(*id, self.id));
     }
 }
 

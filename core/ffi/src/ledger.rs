@@ -142,7 +142,7 @@ export! {
         flush.failure(index).is_some_and(|submission| out.put_boxed(submission).is_ok())
     }
 
-    fn nxx_flush_acknowledge(flush: &Flush) -> FfiResult {
+    fn nxx_flush_acknowledge(flush: &Flush) {
         flush.acknowledge()
     }
 }

@@ -52,6 +52,22 @@ def expiring(call: Callable[..., Any]) -> Any:
         return None
 
 
+def failure_of(call: Callable[[], Any]) -> Any:
+    try:
+        return call()
+    except nervix_ffi.BatchFailed as error:
+        return error.outcome
+
+
+def resumed_load(w: World) -> Any:
+    """Resume after the interruption. The witness would notice a row that is sent twice."""
+    try:
+        return w.may_lose_result or w.producer.load(w.load.source, resume=w.load.result)
+    except KeyboardInterrupt as error:
+        w.load.result = getattr(error, "load_result", None)
+        raise
+
+
 def _table_cases(name: str, attribute: str) -> dict[str, Case]:
     """Return the cases for the methods of Table."""
     methods = ("__arrow_c_array__", "to_arrow", "to_pandas", "to_polars")
@@ -173,6 +189,9 @@ CASES: dict[str, Case] = {
     "Producer.load arrow": lambda w: w.producer.load(
         pyarrow.Table.from_pylist(w.rows()), cast=True
     ),
+    "Producer.load resumed": resumed_load,
+    "Producer.flush failed": lambda w: failure_of(w.failed_submission.producer.flush),
+    "Submission.result failed": lambda w: failure_of(w.failed_submission.result),
     "Producer.pending": lambda w: w.submission and w.producer.pending(),
     "Producer.send": lambda w: w.producer.send(w.rows()),
     "Producer.state": lambda w: w.producer.state,

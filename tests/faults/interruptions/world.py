@@ -7,6 +7,7 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import nervix_ffi
@@ -275,6 +276,19 @@ class World:
         submission = self.producer.submit(self.rows())
         yield submission
         assert submission.result(timeout=TIMEOUT_S).completed
+
+    def _make_failed_submission(self) -> Iterator[Any]:
+        override_reply(self.node, "SubmitBatchRequest", "Rejected")
+        with producer(self.session) as sender:
+            submission = sender.submit(self.rows())
+            eventually(submission.done)
+            yield submission
+            assert self.may_lose_result or submission.outcome in self.results, "it went unreported"
+
+    def _make_load(self) -> Iterator[Any]:
+        yield SimpleNamespace(
+            source=[self.producer.batch(self.rows()) for _ in range(3)], result=None
+        )
 
     def _make_in_flight(self) -> Iterator[Any]:
         flight = nervix_ffi.InFlight[int](self.producer)
