@@ -11,6 +11,8 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
@@ -26,6 +28,7 @@ from tests.support import (
     TIMEOUT_S,
     BackgroundCall,
     connect,
+    endpoints,
     eventually,
     publish,
     row_ids,
@@ -112,6 +115,39 @@ def test_waiting_call_logs_records(node: LoopbackNode, polls: list[bool], on_log
         for text in ("first", "second"):
             notify(node, text)
             assert messages.get(timeout=TIMEOUT_S) == f"server notice: {text}"
+
+
+@pytest.mark.parametrize("method", ["send", "flush"])
+def test_pending_batch_is_logged_while_its_caller_waits(on_log: Any, method: str) -> None:
+    cancel = nervix_ffi.CancelToken()
+    on_log(lambda message: "has been pending" in message and cancel.trigger())
+    graph = endpoints.GRAPH.replace("ACK TIMEOUT 60s", "ACK TIMEOUT 100ms")
+    with LoopbackNode(load=graph) as node, connect(node) as session:
+        gated = endpoints.producer(session, "gated")
+        call = partial(gated.send, endpoints.rows(1))
+        if method == "flush":
+            gated.submit(endpoints.rows(1))
+            call = partial(gated.flush)
+        with pytest.raises(nervix_ffi.CancelledError):
+            call(timeout=TIMEOUT_S, cancel=cancel)
+        with endpoints.consumer(session) as out:
+            out.next(timeout=TIMEOUT_S).ack()
+        gated.close()
+
+
+def test_progress_is_reported_during_the_wait(node: LoopbackNode, tmp_path: Path) -> None:
+    def cancel_when_sent(done: int, total: int) -> None:
+        if done == total:
+            cancel.trigger()
+
+    cancel = nervix_ffi.CancelToken()
+    (tmp_path / "prices.csv").write_text("a")
+    with connect(node) as session:
+        session.execute("CREATE RESOURCE prices;")
+        node.control("call", kind="UploadResource", hold=True, execute=True)
+        upload = session.prepare("UPLOAD RESOURCE prices VERSION $1;", [str(tmp_path)])
+        with pytest.raises(nervix_ffi.CancelledError):
+            upload.run(progress=cancel_when_sent, timeout=TIMEOUT_S, cancel=cancel)
 
 
 @pytest.mark.usefixtures("each_api")
