@@ -83,8 +83,8 @@ def pause(
         deadline: Ends the wait, without raising.
         seconds: The longest time to wait.
         until: Ends the wait when it returns true. It is called after each wake-up.
-        waiters: What is woken when the result of ``until`` may have changed, besides the arrival
-            of a notice.
+        waiters: The set that is woken when the result of ``until`` may have changed. A notice
+            wakes the wait too.
     """
     state = Pause(Waker())
     try:

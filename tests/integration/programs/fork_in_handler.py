@@ -1,4 +1,4 @@
-"""A signal handler forks during a wait. The child's call ends, and the parent's goes on."""
+"""A signal handler forks during a wait. The child's call ends, and the parent's continues."""
 
 import os
 import signal
