@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from nervix_ffi._results.load import LoadResult
     from nervix_ffi._results.outcome import Outcome, TransactionStatus
     from nervix_ffi._results.submission import SubmissionOutcome
-    from nervix_ffi._runtime.write_buffer import FailedRows
+    from nervix_ffi._results.writer import FailedRows
 
 
 class Error(Exception):

@@ -482,13 +482,13 @@ def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
                 lambda: receiver.next(timeout=TIMEOUT_S),
                 lambda: delivery.ack(timeout=TIMEOUT_S),
                 lambda: session.domain_clock("lab"),
-                lambda: other_producer.close(timeout=TIMEOUT_S),
             ):
                 try:
                     call()
                 except nervix_ffi.ClosedError:
                     continue
                 os._exit(2)
+            other_producer.close(timeout=TIMEOUT_S)  # As the end of an inherited block does.
             assert batch.rows() == rows(1)
             delivery.close()
             with (
