@@ -26,7 +26,9 @@ _RAGGED_TENSOR = "ray.data.arrow_variable_shaped_tensor"
 def iter_slices(blocks: Iterable[Any], slice_bytes: int) -> Iterator[pyarrow.Table]:
     """Yield contiguous tables of about `slice_bytes`. Equal blocks give equal slices."""
     for block in blocks:
-        table = _unpack_tensors(BlockAccessor.for_block(block).to_arrow())
+        table = BlockAccessor.for_block(block).to_arrow()
+        _validate(table)
+        table = _unpack_tensors(table)
         rows = max(1, len(table) * slice_bytes // max(1, table.nbytes))
         for first in range(0, len(table), rows):
             yield table.slice(first, rows).combine_chunks()
@@ -38,6 +40,16 @@ def hash_slice(table: pyarrow.Table) -> bytes:
     with pyarrow.ipc.new_stream(stream, table.schema.remove_metadata()) as writer:
         writer.write_table(table)
     return hashlib.sha256(stream.getvalue()).digest()
+
+
+def _validate(table: pyarrow.Table) -> None:
+    """Refuse damaged offsets, through which slicing would copy unrelated memory."""
+    for name, column in zip(table.schema.names, table.columns):
+        try:
+            column.validate(full=True)
+        except pyarrow.ArrowException:  # Its message may quote a value.
+            reason = "the Arrow array is malformed or contains invalid UTF-8"
+            raise DataError(reason, column=name) from None
 
 
 def _unpack_tensors(table: pyarrow.Table) -> pyarrow.Table:
