@@ -79,7 +79,7 @@ def child_arrays(array: Any) -> list[Any]:
 
 def _large_child_buffers(array: Any) -> dict[int, Any]:
     """Return buffers by address. Holding them keeps the addresses from being reused."""
-    found = {}
+    found: dict[int, Any] = {}
     for child in child_arrays(array):
         found |= _large_child_buffers(child)
         for buffer in child.buffers():

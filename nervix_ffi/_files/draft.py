@@ -277,14 +277,19 @@ def _try_type(batch: Any, kind: str, options: CoreOptions) -> None:
     schema = batch_schema(f"value {kind} OPTIONAL")
     first = 0
     step = BATCH_ROWS
-    while first == 0 or first < len(batch):
+    while True:
+        rows = batch[first : first + step]
         try:
-            convert_arrow(schema, batch[first : first + step], options)
-            first += step
+            convert_arrow(schema, rows, options)
         except DataError as error:
-            if step == 1 or not isinstance(error, BudgetError):
+            if len(rows) <= 1 or not isinstance(error, BudgetError):
                 raise relocate(error, None, first) from None
-            step //= 2
+            step = max(1, len(rows) // 8)
+            continue
+        first += len(rows)
+        step = min(BATCH_ROWS, 2 * step)
+        if first == len(batch):
+            return
 
 
 def _candidate_types(kind: Any) -> list[str]:

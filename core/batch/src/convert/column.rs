@@ -28,6 +28,14 @@ impl<'a> ColumnBuilder<'a> {
         }
     }
 
+    /// Allocates for `rows` values at once, which saves copying them as the buffers grow.
+    pub(super) fn reserve(&mut self, rows: usize) {
+        match self.level.scalar.and_then(width) {
+            Some(width) => self.level.values.reserve(rows * width),
+            None => self.level.offsets.reserve(rows),
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.level.len
     }
@@ -58,11 +66,13 @@ impl<'a> ColumnBuilder<'a> {
             }
             _ => is_null_marker || text.is_empty(),
         };
-        let value = match null {
-            true => Value::Null,
-            false => Value::Text(text.into()),
+        let appended = if null {
+            self.append(&Value::Null)
+        } else {
+            self.nulls.append_non_null();
+            self.level.push_text(text, self.options)
         };
-        self.append(&value).map_err(|reason| match reason {
+        appended.map_err(|reason| match reason {
             NOT_A_NUMBER if self.field.nullable && self.level.scalar.is_some() => self.error(
                 &format!("{reason}; if it marks a null, set the null values"),
             ),
@@ -133,6 +143,20 @@ impl<'a> Level<'a> {
         }
     }
 
+    /// Like `push` for a [`Value::Text`], with a shorter way for the types that `draft` chooses.
+    #[inline]
+    fn push_text(&mut self, text: &str, options: &Options) -> Converted {
+        match self.scalar {
+            Some(ScalarType::I64) => self.push_integer::<i64>(number::parse_integer(text)?)?,
+            Some(ScalarType::F64) => self.values.push(number::parse_float::<f64>(text)?),
+            Some(ScalarType::String) => self.push_bytes(text.as_bytes())?,
+            Some(ScalarType::Datetime) => self.push_timestamp(text_to_timestamp(text, options)?)?,
+            _ => return self.push(&Value::Text(text.into()), options),
+        }
+        self.len += 1;
+        self.budget.spend(self.cell_bytes)
+    }
+
     fn push(&mut self, value: &Value<'_>, options: &Options) -> Converted {
         self.len += 1;
         // Text that is parsed counts too, because a dictionary can repeat it in every row.
@@ -157,9 +181,7 @@ impl<'a> Level<'a> {
             (ScalarType::F32, _) => self.values.push(to_float::<f32>(value)?),
             (ScalarType::F64, _) => self.values.push(to_float::<f64>(value)?),
             (ScalarType::Bool, _) => self.values.push(u8::from(to_bool(value)?)),
-            (ScalarType::Datetime, _) => self
-                .push_integer::<i64>(to_timestamp(value, options)?)
-                .map_err(|_| "the value is out of range (1677-09-21 to 2262-04-11)")?,
+            (ScalarType::Datetime, _) => self.push_timestamp(to_timestamp(value, options)?)?,
             (ScalarType::Duration, _) => self.push_integer::<i64>(to_duration(value, options)?)?,
             (ScalarType::Bytes, Value::Bytes(bytes)) => self.push_bytes(bytes)?,
             (ScalarType::Bytes, Value::Text(text)) => self.push_bytes(&decode_hex(text)?)?,
@@ -188,6 +210,12 @@ impl<'a> Level<'a> {
         self.values
             .push(T::try_from(value).map_err(|_| OUT_OF_RANGE)?);
         Ok(())
+    }
+
+    #[inline]
+    fn push_timestamp(&mut self, ns: i128) -> Converted {
+        self.push_integer::<i64>(ns)
+            .map_err(|_| "the value is out of range (1677-09-21 to 2262-04-11)")
     }
 
     #[inline]
@@ -317,21 +345,30 @@ fn to_bool(value: &Value<'_>) -> Converted<bool> {
     }
 }
 
-pub(super) fn to_timestamp(value: &Value<'_>, options: &Options) -> Converted<i128> {
-    let zone = options.timezone.as_ref();
-    let unit = options.epoch_unit.ok_or(
+fn epoch_unit(options: &Options) -> Converted<u8> {
+    options.epoch_unit.ok_or(
         "a number needs a unit; use a timestamp, or load with an epoch unit of s, ms, us or ns",
-    );
+    )
+}
+
+fn to_timestamp(value: &Value<'_>, options: &Options) -> Converted<i128> {
     match value {
         Value::Timestamp(ns) => Ok(*ns),
-        Value::LocalTimestamp(ns) | Value::Date(ns) => time::localize(*ns, zone),
-        Value::Text(text) | Value::String(text) => match time::parse_timestamp(text.trim_ascii()) {
-            Some((ns, true)) => Ok(ns),
-            Some((ns, false)) => time::localize(ns, zone),
-            None if number::is_number(text) => number::parse_scaled(text, unit?),
-            None => Err("the text is not a valid ISO 8601 timestamp, such as 2024-01-31T09:30:00Z"),
-        },
-        _ => to_nanoseconds(value, unit),
+        Value::LocalTimestamp(ns) | Value::Date(ns) => {
+            time::localize(*ns, options.timezone.as_ref())
+        }
+        Value::Text(text) | Value::String(text) => text_to_timestamp(text, options),
+        _ => to_nanoseconds(value, epoch_unit(options)),
+    }
+}
+
+#[inline]
+pub(super) fn text_to_timestamp(text: &str, options: &Options) -> Converted<i128> {
+    match time::parse_timestamp(text.trim_ascii()) {
+        Some((ns, true)) => Ok(ns),
+        Some((ns, false)) => time::localize(ns, options.timezone.as_ref()),
+        None if number::is_number(text) => number::parse_scaled(text, epoch_unit(options)?),
+        None => Err("the text is not a valid ISO 8601 timestamp, such as 2024-01-31T09:30:00Z"),
     }
 }
 

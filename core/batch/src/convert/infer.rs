@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use super::column::to_timestamp;
+use super::column::text_to_timestamp;
 use super::csv::Cell;
 use super::names::{collision, field_name, occurrences, renamed, unique_name};
 use super::number::{is_digits, parse_float, prints_as, Float};
@@ -233,8 +233,7 @@ fn string_types(text: &str, options: &Options) -> Types {
     }
     let fits = time::parse_timestamp(text).is_some()
         && !may_be_time_range(text)
-        && to_timestamp(&Value::Text(text.into()), options)
-            .is_ok_and(|ns| i64::try_from(ns).is_ok());
+        && text_to_timestamp(text, options).is_ok_and(|ns| i64::try_from(ns).is_ok());
     STRING | only_if(fits, DATETIME)
 }
 

@@ -60,6 +60,14 @@ pub fn read_text(
         positions: Vec::new(),
         keys: HashMap::new(),
     };
+    // A cell takes at least one byte of the block, so this is in proportion to the input.
+    let capacity = options
+        .max_rows
+        .unwrap_or(0)
+        .min(block.len() / schema.fields.len().max(1));
+    for column in &mut sink.columns {
+        column.reserve(capacity);
+    }
     let consumed = read(block, options, &mut sink)?;
     let columns = sink
         .columns
@@ -96,7 +104,7 @@ fn read(block: &[u8], options: &Options, sink: &mut dyn RowSink) -> Result<Consu
         partial: options.partial || invalid,
         options,
         sink,
-        splitter: Splitter::new(options),
+        splitter: Splitter::new(text, options),
         consumed: Consumed {
             header: options.header.clone(),
             ..Consumed::default()

@@ -17,7 +17,8 @@ struct Cursor<'a>(&'a [u8]);
 
 impl Cursor<'_> {
     /// Consumes one of `bytes`.
-    fn eat(&mut self, bytes: &[u8]) -> Option<u8> {
+    #[inline]
+    fn eat<const N: usize>(&mut self, bytes: &[u8; N]) -> Option<u8> {
         let (first, rest) = self
             .0
             .split_first()
@@ -26,6 +27,7 @@ impl Cursor<'_> {
         Some(*first)
     }
 
+    #[inline]
     fn digit(&mut self) -> Option<u8> {
         let (first, rest) = self
             .0
@@ -36,6 +38,7 @@ impl Cursor<'_> {
     }
 
     /// Consumes two digits that spell a number below `limit`.
+    #[inline]
     fn pair(&mut self, limit: u8) -> Option<u8> {
         Some(self.digit()? * 10 + self.digit()?).filter(|number| *number < limit)
     }

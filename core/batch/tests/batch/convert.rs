@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use arrow_array::Array;
 use nervix_batch::{infer_text, read_text, write_text, Batch, Conversion, Options};
+use nervix_wire::types::ScalarType;
 use proptest::prelude::*;
 
 use super::random::any_batch;
-use super::snapshot;
+use super::{field, scalar, schema, snapshot};
 
 fn to_json(batch: &Batch, options: &Options) -> String {
     let (rows, mut text) = (batch.to_arrow().unwrap(), String::new());
@@ -37,6 +38,22 @@ proptest! {
         let (read, _) = read_text(batch.schema(), text.as_bytes(), &options).unwrap();
         let copy = Batch::read(Arc::clone(batch.schema()), read.stream().unwrap().clone()).unwrap();
         prop_assert_eq!(to_json(&copy, &options), text);
+    }
+
+    #[test]
+    fn csv_cells_convert_like_json_strings(
+        scalar_type in prop::sample::select(&[ScalarType::I64, ScalarType::F64, ScalarType::String, ScalarType::Datetime][..]),
+        text in "[-+ ]?[0-9]{1,20}([.e][0-9]{0,3})?|[0-9]{4}-[01][0-9]-[0-3][0-9]([ T][0-2][0-9]:30Z?)?",
+    ) {
+        let schema = schema(vec![field("n", scalar(scalar_type))]);
+        let convert = |block: String, options: &str| {
+            let result = read_text(&schema, block.as_bytes(), &Options::parse(options).unwrap());
+            result.map(|(batch, _)| snapshot(&batch)).map_err(|error| error.reason)
+        };
+        prop_assert_eq!(
+            convert(format!("n\n{text}\n"), ""),
+            convert(format!(r#"{{"n":"{text}"}}"#), r#"{"format":"jsonl"}"#)
+        );
     }
 
     #[test]

@@ -267,6 +267,14 @@ fn null_list_memory_is_bounded() {
         let event = Owned::rows(schema(vec![declared]), None, &[vec![CellValue::NullCell]]);
         assert_eq!(import(&event, 1).unwrap_err(), TYPE);
     }
+    // The limit is for all columns together.
+    let columns = ["a", "b"].map(|name| nullable(name, fixed(scalar(ScalarType::U8), 1 << 23)));
+    let event = Owned::rows(
+        schema(columns.into()),
+        None,
+        &[vec![CellValue::NullCell; 2]],
+    );
+    assert_eq!(import(&event, 1).unwrap_err(), TYPE);
     let sensitive_field = sensitive("a", fixed(scalar(ScalarType::F64), 1 << 30));
     let event = Owned::rows(
         schema(vec![sensitive_field]),
