@@ -51,6 +51,7 @@ from nervix_ffi._results.connection import ConnectionState
 from nervix_ffi._results.contract import AckPolicy, Grant
 from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, Gap, Rows, SubscriptionEnded
+from nervix_ffi._results.graph import Graph, GraphEdge, GraphNode
 from nervix_ffi._results.load import LoadResult, RowRange
 from nervix_ffi._results.outcome import (
     Diagnostic,
@@ -184,6 +185,9 @@ __all__ = [
     "Field",
     "Gap",
     "Grant",
+    "Graph",
+    "GraphEdge",
+    "GraphNode",
     "ImpactReport",
     "InFlight",
     "IncompletePlanError",

@@ -28,8 +28,10 @@ class Error(Exception):
         submission: The batch that failed, if it was sent.
         refusal: Why the server refused to open a producer or consumer.
         load_result: The outcomes of the rows that ``Producer.load`` had read.
+        hint: A suggestion, such as the names that exist. It is the last line of the message.
     """
 
+    hint: str | None = None
     execution: Execution | aio.Execution | None = None
     reference: str | None = None
     submission: Submission | aio.Submission | None = None
@@ -38,7 +40,10 @@ class Error(Exception):
 
     def __str__(self) -> str:
         # The message may contain untrusted text from the server.
-        return printable_text(super().__str__())
+        return printable_text(super().__str__()) + self._hint_line()
+
+    def _hint_line(self) -> str:
+        return "" if self.hint is None else f"\nHint: {self.hint}"
 
     def __reduce__(self) -> tuple[object, ...]:
         # Native handles cannot be pickled.
@@ -233,7 +238,7 @@ class CommandFailed(Error):
 
     def __str__(self) -> str:
         text = str(self.outcome) if self.file is None else f"{self.file}: {self.outcome}"
-        return text + describe_partial(self.preceding, self.domain_status)
+        return text + describe_partial(self.preceding, self.domain_status) + self._hint_line()
 
 
 class TransactionError(CommandFailed):

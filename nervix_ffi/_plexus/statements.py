@@ -92,7 +92,9 @@ def read_script(source: str | os.PathLike[str]) -> str:
     try:
         return Path(source).read_text(encoding="utf-8-sig")
     except FileNotFoundError as error:
-        hint = "no such file; a statement ends with a semicolon"
+        hint = "no such file"
+        if isinstance(source, str) and len(source.split()) > 1:
+            hint += "; a statement ends with a semicolon"
         raise FileNotFoundError(error.errno, hint, redact(os.fspath(source))) from None
 
 
@@ -204,13 +206,18 @@ def state_statement(relay: str, key: Mapping[str, object] | None) -> str:
     return bind_params(f"{query} FOR BRANCH KEY {{ {', '.join(pairs)} }}", list(key.values()))
 
 
+def is_subscribe_statement(source: str) -> bool:
+    """Return whether the source of a subscription is a whole statement, not a relay's name."""
+    return [statement.kind for statement in split(source)] == ["CREATE SUBSCRIPTION"]
+
+
 def subscribe_statement(
     source: str,
     *,
     where: str | None,
     params: Sequence[object] | None,
     name: str | None,
-    delivery: str | None,
+    dropping: bool,
     sample_rate: float | Decimal | None,
 ) -> str:
     """Build CREATE SUBSCRIPTION for a relay, or bind ``source`` if it is that statement."""
@@ -219,10 +226,12 @@ def subscribe_statement(
             "source must be a relay name or a CREATE SUBSCRIPTION statement (str), "
             f"not {type(source).__name__}"
         )
-    if [statement.kind for statement in split(source)] == ["CREATE SUBSCRIPTION"]:
-        if (where, name, delivery, sample_rate) != (None,) * 4:
+    if not isinstance(dropping, bool):
+        raise TypeError(f"dropping must be True or False, not {type(dropping).__name__}")
+    if is_subscribe_statement(source):
+        if dropping or (where, name, sample_rate) != (None,) * 3:
             raise InvalidArgumentError(
-                "source is a whole statement; write where, name, delivery and sample_rate into it"
+                "source is a whole statement; write where, name, dropping and sample_rate into it"
             )
         return bind_params(source, params)
     relay = identifier(source, "relay")
@@ -230,10 +239,8 @@ def subscribe_statement(
         suffix = f"_{uuid.uuid4().hex}"
         name = relay[: MAX_NAME_BYTES - len(suffix)] + suffix
     words = ["CREATE SUBSCRIPTION", identifier(name, "subscription"), "TO", relay]
-    if delivery is not None:
-        if str(delivery).upper() not in ("BLOCKING", "DROPPING"):
-            raise InvalidArgumentError(f"delivery must be BLOCKING or DROPPING, not {delivery!r}")
-        words.append(delivery.upper())
+    if dropping:
+        words.append("DROPPING")
     if sample_rate is not None:
         words.append(f"BATCH SAMPLE RATE {_format_rate(sample_rate)}")
     if where is not None:

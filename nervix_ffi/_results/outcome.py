@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass, fields
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TypeAlias
 
 from nervix_ffi._data.arrow import Exported, Table
 from nervix_ffi._data.html import show_outcome
 from nervix_ffi._data.schema import Schema, read_schema
 from nervix_ffi._enum import enum_or_int
-from nervix_ffi._native.lexer import redact
+from nervix_ffi._native.lexer import redact, tokenize
 from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, read_json
 from nervix_ffi._native.owner import Owner
@@ -272,6 +273,26 @@ class Outcome:
 
     def _repr_html_(self) -> str:
         return show_outcome(self)
+
+
+def quote_filter(outcome: Outcome) -> Outcome:
+    """Return the outcome of a generated subscription, quoting only the user's WHERE condition."""
+    tokens = tokenize(outcome.query)
+    starts = (after.start for word, after in pairwise(tokens) if word.text == "WHERE")
+    start = next(starts, len(outcome.query))
+    offset = len(outcome.query[:start].encode())
+    quoted = copy(outcome)
+    diagnostics = tuple(
+        Diagnostic(
+            each.message,
+            (each.span[0] - offset, each.span[1] - offset)
+            if each.span and each.span[0] >= offset and start < len(outcome.query)
+            else None,
+        )
+        for each in outcome.diagnostics
+    )
+    vars(quoted).update(query=outcome.query[start:].removesuffix(";"), diagnostics=diagnostics)
+    return quoted
 
 
 _DIAGNOSTIC = "text bool uint32_t uint32_t"

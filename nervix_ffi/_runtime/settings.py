@@ -55,6 +55,11 @@ class Settings:
     #: The environment variables that were used.
     variables: tuple[str, ...]
 
+    def is_default(self) -> bool:
+        """Return whether the only server is the default port of this machine, without TLS."""
+        local = r"http://(localhost|127\.0\.0\.1)(:47391)?/?"
+        return all(re.fullmatch(local, server) for server in self.servers)
+
     def warn_about_cleartext(self) -> None:
         """Log a warning if the password would leave this machine without TLS."""
         exposed = [name for name in self.servers if not _has_tls(name) and not _is_local(name)]

@@ -30,6 +30,7 @@ from nervix_ffi._plexus.statements import (
     Statement,
     bind_params,
     find_unfinished_begin,
+    is_subscribe_statement,
     naming_file,
     read_script,
     split_script,
@@ -41,8 +42,8 @@ from nervix_ffi._results.completion import Suggestions, read_suggestions
 from nervix_ffi._results.connection import ConnectionState
 from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, SchemaCache, read_event
-from nervix_ffi._results.outcome import Outcome, PreviewId, Progress
-from nervix_ffi._results.snapshot import Snapshot, parse_kind
+from nervix_ffi._results.graph import Graph, parse_kind, read_graph, suggest_names
+from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, quote_filter
 from nervix_ffi._runtime.prepare_options import prepare_options
 from nervix_ffi._runtime.settings import Settings, read_settings
 from nervix_ffi._runtime.wait import follow_log, pause, wait
@@ -79,6 +80,8 @@ PRODUCER_BYTES = 4 * 1024 * 1024
 #: The byte credits that a consumer tries in turn. It must hold the emitter's largest batch, and a
 #: server's refusal does not name that size.
 CONSUMER_BYTES = (8 * 1024 * 1024, 16 * 1024 * 1024, 32 * 1024 * 1024)
+#: How long a failed call may take to find out which names would have worked.
+HINT_TIMEOUT_S = 2.0
 DEFAULT_RETRY_TIMEOUT_S = 120.0
 
 _REFUSALS_OF_EXISTING_ENDPOINTS = (
@@ -146,13 +149,13 @@ def connect(
     try:
         return _connect(settings, Deadline(timeout, cancel))
     except (InvalidArgumentError, ConnectError) as error:
+        if isinstance(error, ConnectError) and not error.unauthenticated and settings.is_default():
+            error.hint = "to start a test server on this machine, run `nervix node`"
         if not settings.variables:
             raise
         source = ", ".join(settings.variables)
-        explained = type(error)(f"{error} (from the environment: {source})")
-        if isinstance(error, ConnectError) and isinstance(explained, ConnectError):
-            explained.unauthenticated = error.unauthenticated
-        raise explained from error
+        error.args = (f"{error.args[0]} (from the environment: {source})",)
+        raise
 
 
 def _connect(settings: Settings, deadline: Deadline) -> Session:
@@ -564,17 +567,36 @@ class Session(Uncopyable):
             InvalidArgumentError: The kind is unknown, or no domain is selected.
             RejectedError: The domain does not exist.
         """
-        kind, deadline = parse_kind(kind), Deadline(timeout, cancel)
-        entities = self._snapshot(domain, deadline).entities
-        return sorted(name for name, entity_kind in entities if entity_kind == kind)
+        kind = parse_kind(kind)
+        graph = self.graph(domain, timeout=timeout, cancel=cancel)
+        return [name for name, entity_kind in graph.entities if entity_kind == kind]
 
-    def _snapshot(self, domain: str | None, deadline: Deadline) -> Snapshot:
-        """Fetch a snapshot on a separate session, because no request stops further ones."""
+    def graph(
+        self,
+        domain: str | None = None,
+        *,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
+    ) -> Graph:
+        """Fetch a domain's committed graph, using a short-lived second connection.
+
+        Args:
+            domain: Defaults to the session's.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The graph, which draws itself in a notebook and exports to Mermaid and Graphviz.
+
+        Raises:
+            InvalidArgumentError: No domain is selected.
+            RejectedError: The domain does not exist.
+        """
+        # A server keeps sending snapshots to a session that has asked for one.
+        deadline = Deadline(timeout, cancel)
         require("nxx_session_snapshot", "listing a domain's contents")
-        name, out = (
-            encode(self._resolve_domain(domain), "the domain"),
-            Owner("nxx_text", lib.nxx_text_free),
-        )
+        name = encode(self._resolve_domain(domain), "the domain")
+        out = Owner("nxx_text", lib.nxx_text_free)
         # The configured servers may be down while this session has moved to another node.
         servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
         self._handle.pointer  # noqa: B018 - Raises ClosedError.
@@ -588,7 +610,17 @@ class Session(Uncopyable):
                 TOKEN,
                 out.address,
             )
-        return Snapshot.from_json(read_text(out))
+        return read_graph(read_text(out))
+
+    def _suggest_names(
+        self, name: str, kind: str, domain: str | None, deadline: Deadline
+    ) -> str | None:
+        """Explain a name that is not of the wanted kind, if the graph can be read at once."""
+        with suppress(Error):
+            timeout = min(HINT_TIMEOUT_S, deadline.remaining())
+            graph = self.graph(domain, timeout=timeout, cancel=deadline.cancel)
+            return suggest_names(graph, fold_name(name, kind), kind)
+        return None
 
     def _resolve_domain(self, domain: str | None) -> str:
         """Return the given domain, or else the selected one."""
@@ -606,7 +638,7 @@ class Session(Uncopyable):
         where: str | None = None,
         params: Sequence[object] | None = None,
         name: str | None = None,
-        delivery: Literal["BLOCKING", "DROPPING"] | None = None,
+        dropping: bool = False,
         sample_rate: float | Decimal | None = None,
         domain: str | None = None,
         timeout: float | None = None,
@@ -622,8 +654,8 @@ class Session(Uncopyable):
             where: A Plexus condition, such as ``"item = $1 AND cents > $2"``.
             params: The parameters of ``where``. They are safe from injection.
             name: The subscription's name on the server. Defaults to a unique one.
-            delivery: How the server treats a slow connection. "BLOCKING", the default, applies
-                backpressure to the relay. "DROPPING" drops rows and reports a gap.
+            dropping: Let the server drop rows and report a gap if this connection is slow. By
+                default it applies backpressure to the relay.
             sample_rate: The probability, up to 1, of receiving each row that passes ``where``.
             domain: The relay's domain. Defaults to the session's.
             timeout: Seconds to wait. None waits up to ``retry_timeout``.
@@ -640,13 +672,19 @@ class Session(Uncopyable):
             where=where,
             params=params,
             name=name,
-            delivery=delivery,
+            dropping=dropping,
             sample_rate=sample_rate,
         )
         require("nxx_subscription_", "subscribe()")
         execution = self._prepare(statement, domain)
+        deadline = Deadline(timeout, cancel)
         try:
             return self.subscription(execution.run(timeout=timeout, cancel=cancel))
+        except CommandFailed as error:
+            if not is_subscribe_statement(source):
+                error.outcome = quote_filter(error.outcome)
+                error.hint = self._suggest_names(source, "relay", domain, deadline)
+            raise
         except BaseException:
             lib.nxx_execution_close_source(execution._pointer)
             raise
@@ -910,6 +948,8 @@ class Session(Uncopyable):
                 self._handle, domain, name, "unknown_fields_ BOOL", 1, PRODUCER_BYTES, deadline
             )
         except RejectedError as error:
+            if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
+                error.hint = self._suggest_names(name, kind.lower(), domain, deadline)
             if error.refusal not in _REFUSALS_OF_EXISTING_ENDPOINTS:
                 raise
         raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")

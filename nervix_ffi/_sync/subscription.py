@@ -112,18 +112,23 @@ class Subscription(Stream[Event]):
         self._decoded = None
 
     @overload
-    def rows(self, *, datetimes: bool = False) -> Iterator[dict[str, Any]]: ...
+    def rows(
+        self, *, datetimes: bool = False, idle_timeout: float | None = None
+    ) -> Iterator[dict[str, Any]]: ...
 
     @overload
-    def rows(self, model: type[Model]) -> Iterator[Model]: ...
+    def rows(self, model: type[Model], *, idle_timeout: float | None = None) -> Iterator[Model]: ...
 
-    def rows(self, model: Any = None, *, datetimes: bool = False) -> Iterator[Any]:
+    def rows(
+        self, model: Any = None, *, datetimes: bool = False, idle_timeout: float | None = None
+    ) -> Iterator[Any]:
         """Iterate over the rows. Gaps are only logged.
 
         Args:
             model: A dataclass, NamedTuple, TypedDict or pydantic model class (guide: "Typed rows").
             datetimes: In dicts, return timestamps as datetimes, truncated to microseconds, instead
-                of as integer nanoseconds.
+                of as Timestamps.
+            idle_timeout: End after waiting this many seconds for a row. None waits forever.
 
         Returns:
             An iterator of one dict or model per row. It stays usable after an interrupted wait.
@@ -135,7 +140,8 @@ class Subscription(Stream[Event]):
         """
         if model is not None:
             model_reader(model, (self._schemas.latest or self.schema).fields, True)
-        decode = partial(self._decode_rows, model, datetimes and model is None)
+        Deadline(idle_timeout, None)  # Validates it.
+        decode = partial(self._decode_rows, model, datetimes and model is None, idle_timeout)
         return iterate_rows(self._pointer, decode)
 
     def to_arrow(
@@ -228,8 +234,11 @@ class Subscription(Stream[Event]):
                 break
         return event
 
-    def _decode_rows(self, model: Any, datetimes: bool) -> DecodedRows | None:
+    def _decode_rows(
+        self, model: Any, datetimes: bool, idle_timeout: float | None
+    ) -> DecodedRows | None:
         """Wait for rows, and decode them from the first unread one. Return None at the end."""
+        deadline = Deadline(idle_timeout, None, MIN_WAIT_S)
         while True:
             position = self._first_unread()
             cached = self._decoded
@@ -241,8 +250,11 @@ class Subscription(Stream[Event]):
                 self._decoded = (model, datetimes, decoded)
                 return decoded
             event = self._peek(position)
-            if event is None and not self._wait_for(position, Deadline(None, None)):
-                self._raise_if_ended()
+            try:
+                if event is None and not self._wait_for(position, deadline):
+                    self._raise_if_ended()
+                    return None
+            except DeadlineError:
                 return None
             if event is not None and not isinstance(event, Rows):
                 self._advance(position, 1)

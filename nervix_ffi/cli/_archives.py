@@ -81,8 +81,7 @@ def upload(
 
 
 @click.command()
-@click.argument("file", required=False, type=click.Path(dir_okay=False, allow_dash=True))
-@click.option("-o", "--output", metavar="FILE", help="Another way to give FILE.")
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @click.option("--cluster", is_flag=True, help="Back up all domains and users.")
 @click.option("--without-resources", is_flag=True, help="Leave out uploaded resources.")
 @with_reference
@@ -90,8 +89,7 @@ def upload(
 @with_connection
 def backup(
     connect_options: dict[str, Any],
-    file: str | None,
-    output: str | None,
+    file: str,
     cluster: bool,
     without_resources: bool,
     reference: str | None,
@@ -102,9 +100,6 @@ def backup(
     FILE is replaced only when the backup is complete. It contains password hashes and secrets,
     so only you can read it.
     """
-    if (file is None) == (output is None):
-        raise click.UsageError("Give one FILE, or - for standard output.")
-    file = file or output
     scope = "CLUSTER" if cluster else "DOMAIN"
     template = f"BACKUP {scope} TO $1{' WITHOUT RESOURCES' * without_resources};"
     if file != "-":

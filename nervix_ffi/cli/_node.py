@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 import time
 import warnings
 from contextlib import suppress
@@ -55,7 +56,13 @@ def node(file: str | None, port: int, json: bool) -> None:
                 time.sleep(1)
                 running.counts(references=[])  # Raises if the node has died.
     except LoopbackError as error:
-        fail(str(error), FAILED)
+        fail(f"{error}{'; choose another port with --port' if _is_busy(port) else ''}", FAILED)
+
+
+def _is_busy(port: int) -> bool:
+    with suppress(OSError, OverflowError), socket.create_connection(("127.0.0.1", port), timeout=1):
+        return True
+    return False
 
 
 def _show_hints(server: str, port: int, graph: str | None, file: str | None) -> None:

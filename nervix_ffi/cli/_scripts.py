@@ -29,6 +29,8 @@ _files = click.argument(
     "files", metavar="FILE...", nargs=-1, required=True, type=click.File(encoding="utf-8-sig")
 )
 
+_report = click.option("--report", is_flag=True, help="Always show the server's impact report.")
+
 _STYLES = {"create": "green", "drop": "red", "alter": "yellow", "unchanged": "dim", "skip": "dim"}
 
 
@@ -91,8 +93,8 @@ def _planned(connect_options: dict[str, Any], files: tuple[Any, ...]) -> Iterato
         yield changes
 
 
-def _show_plan(changes: Plan) -> None:
-    if changes.report:
+def _show_plan(changes: Plan, report: bool) -> None:
+    if changes.report and (report or any(step.warning for step in changes.steps)):
         out.print(safe_text(changes.report, "dim"), end="\n\n")
     for step in changes.steps:
         out.print(safe_text(str(step), "yellow" if step.warning else _STYLES.get(step.action, "")))
@@ -102,13 +104,14 @@ def _show_plan(changes: Plan) -> None:
 
 @click.command()
 @_files
+@_report
 @as_json
 @with_connection
-def plan(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
+def plan(connect_options: dict[str, Any], files: tuple[Any, ...], report: bool, json: bool) -> None:
     """Check FILE on the server and show what it would change."""
     with _planned(connect_options, files) as changes:
         if not json:
-            _show_plan(changes)
+            _show_plan(changes, report)
             return
         steps = [
             {
@@ -125,9 +128,12 @@ def plan(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) ->
 @click.command()
 @_files
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@_report
 @as_json
 @with_connection
-def apply(connect_options: dict[str, Any], files: tuple[Any, ...], yes: bool, json: bool) -> None:
+def apply(
+    connect_options: dict[str, Any], files: tuple[Any, ...], yes: bool, report: bool, json: bool
+) -> None:
     """Show what FILE would change, then apply it.
 
     In a terminal, this asks for confirmation. Elsewhere, a plan that drops a model needs --yes.
@@ -136,7 +142,7 @@ def apply(connect_options: dict[str, Any], files: tuple[Any, ...], yes: bool, js
         interactive = not yes and sys.stdin.isatty()
         drops = [str(step) for step in changes.steps if step.action == "drop"]
         if not json:
-            _show_plan(changes)
+            _show_plan(changes, report)
         elif interactive:
             print_status(str(changes))
         if interactive:

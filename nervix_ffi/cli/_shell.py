@@ -19,12 +19,11 @@ from prompt_toolkit.lexers import Lexer
 from prompt_toolkit.patch_stdout import patch_stdout
 from rich.text import Text
 
-from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
-from nervix_ffi._native.deadline import Deadline
+from nervix_ffi import CommandFailed, Error, Execution, InvalidArgumentError, Outcome, Session
 from nervix_ffi._native.lexer import identifier, redact, tokenize
 from nervix_ffi._native.marshal import require
 from nervix_ffi._plexus.statements import split_script
-from nervix_ffi._results.snapshot import keywords_for
+from nervix_ffi._results.graph import Graph, keywords_for
 from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
@@ -83,7 +82,7 @@ class _Completer(Completer):
         text = document.text_before_cursor
         with suppress(Error):
             if text.startswith("\\d "):
-                entities = self._session._snapshot(None, Deadline(2, None)).entities
+                entities = self._session.graph(timeout=2).entities
                 names = sorted({name for name, _ in entities if name.startswith(text[3:].lower())})
                 yield from (Completion(name, start_position=3 - len(text)) for name in names)
                 return
@@ -227,7 +226,8 @@ class Shell:
             )
 
     def _describe(self, name: str) -> None:
-        name, entities = name.lower(), self._session._snapshot(None, Deadline(None, None)).entities
+        name = name.lower()
+        entities = self._read_graph().entities
         if not name:
             out.print(make_table(["name", "kind"], entities))
         elif name not in dict(entities):
@@ -246,9 +246,18 @@ class Shell:
                 show_outcome(outcome)
 
     def _draw(self, _: str) -> None:
-        out.print(render_tree(self._session._snapshot(None, Deadline(None, None))))
+        out.print(render_tree(self._read_graph()))
+
+    def _read_graph(self) -> Graph:
+        self._require_domain()
+        return self._session.graph()
+
+    def _require_domain(self) -> None:
+        if self._session.domain is None:
+            raise InvalidArgumentError("No domain is selected. List them with \\l, then use \\c.")
 
     def _watch(self, argument: str) -> None:
+        self._require_domain()
         relay, _, condition = argument.partition(" ")
         with (
             self._session.subscribe(relay, where=condition or None) as rows,

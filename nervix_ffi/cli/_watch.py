@@ -228,7 +228,7 @@ def watch(
             return session.subscribe(
                 relay,
                 where=where,
-                delivery="DROPPING" if dropping else None,
+                dropping=dropping,
                 sample_rate=sample_rate,
             )
 

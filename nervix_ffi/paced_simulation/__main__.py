@@ -18,6 +18,7 @@ import argparse
 import contextlib
 import itertools
 import logging
+import os
 import re
 import sys
 import threading
@@ -102,7 +103,9 @@ def build_parser() -> argparse.ArgumentParser:
         help="run on a new loopback node, with files in a new paced-simulation-run-N folder",
     )
     target.add_argument(
-        "--server", default="http://127.0.0.1:47391", help="URL of a node (default: %(default)s)"
+        "--server",
+        default=os.environ.get("NERVIX_SERVER") or "http://127.0.0.1:47391",
+        help="URL of a node (default: $NERVIX_SERVER, or this machine)",
     )
     option("--library", "path of the client library to use")
     option("--username", "user name (default: $NERVIX_USERNAME)")

@@ -84,7 +84,7 @@ def source(request: pytest.FixtureRequest) -> Iterator[Source]:
     with (
         LoopbackNode(load=load) as node,
         nervix_ffi.connect(node.uri, domain="conformance", timeout=TIMEOUT_S) as session,
-        session.subscribe(relay, delivery="BLOCKING") as subscription,
+        session.subscribe(relay) as subscription,
     ):
         yield Source(request.param, node, relay, rows, subscription)
 

@@ -60,7 +60,7 @@ def test_apply_confirms_in_terminal(
 ) -> None:
     for answer, status, kept in (("n", 1, True), ("y", 0, False)):
         screen = terminal("apply", str(change))
-        screen.expect("CREATE RELAY refunds", "Apply this? [y/N]")
+        screen.expect("refunds", "Apply this? [y/N]")
         screen.enter(answer)
         assert screen.status() == status
         assert ("ledger" in nervix("graph").stdout) is kept

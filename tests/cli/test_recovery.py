@@ -68,7 +68,7 @@ def test_piped_backup_fills_a_new_cluster(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setenv("NERVIX_PASSWORD", "secret")
     file = tmp_path / "backup"
     with LoopbackNode(password="secret", load="CREATE DOMAIN d;") as old:
-        file.write_bytes(invoke(old, "backup", "--cluster", "-o", "-").stdout_bytes)
+        file.write_bytes(invoke(old, "backup", "--cluster", "-").stdout_bytes)
     with LoopbackNode(password="secret") as new:
         for options, status in (
             ("", 1),

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
-from nervix_ffi._results.snapshot import Snapshot
-from nervix_ffi.cli._graph import render_dot, render_mermaid
+from nervix_ffi._results.graph import Graph, read_graph
 from nervix_ffi.cli._output import parse_listing
 from nervix_ffi.errors import ProtocolError
 
@@ -16,21 +17,33 @@ def sample(name: str) -> str:
     return (Path(__file__).parent / "replies" / name).read_text(encoding="utf-8")
 
 
+def parse(graph: str) -> Graph:
+    return read_graph(json.dumps({"domain": "shop", "entities": [], "graph_json": graph}))
+
+
+def test_graph_draws_cycles_and_escapes_names() -> None:
+    edges = [{"source": a, "target": b, "kind": "DATA"} for a, b in ("ab", "ba", "b<")]
+    image = ElementTree.fromstring(parse(json.dumps({"edges": edges}))._repr_svg_())
+    boxes = image.findall("{*}g")
+    assert [box.findtext("{*}text") for box in boxes] == ["a", "b", "<"]
+    assert len({box.get("transform") for box in boxes}) == 3
+
+
 def test_graph_exports() -> None:
-    snapshot = Snapshot("shop", [], sample("graph.json"))
-    assert render_mermaid(snapshot).splitlines() == [
+    graph = parse(sample("graph.json"))
+    assert graph.to_mermaid().splitlines() == [
         "flowchart LR",
         '  n0["sales (relay)"]',
         '  n1["hourly (window processor)"]',
         "  n0 --> n1",
     ]
-    assert '"relay:sales" -> "window_processor:hourly";' in render_dot(snapshot)
+    assert '"relay:sales" -> "window_processor:hourly";' in graph.to_dot()
 
 
 @pytest.mark.parametrize("graph", ["", "[]", '{"nodes": [{}]}', '{"edges": 1}'])
 def test_malformed_graph(graph: str) -> None:
     with pytest.raises(ProtocolError):
-        Snapshot("shop", [], graph).read_graph()
+        parse(graph)
 
 
 def test_listing() -> None:

@@ -102,7 +102,7 @@ def test_random_faults(seed: int, nodes: int) -> None:
     with LoopbackNode(nodes, load=GRAPH) as node:
         names = list(node.nodes)
         with connect(node, node.uris) as session:
-            subscription = session.subscribe("readings", name="kept", delivery="BLOCKING")
+            subscription = session.subscribe("readings", name="kept")
             stopped = threading.Event()
             reader = BackgroundCall(lambda: follow(subscription, STEPS, stopped))
             references = []

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 
 import pytest
 
 import nervix_ffi
 from nervix_ffi import InvalidArgumentError, RejectedError
-from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._results.domain import Domain
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
 GRAPH = """
 CREATE UNPACED DOMAIN shop;
@@ -70,37 +68,25 @@ def test_lost_snapshot_is_requested_again(node: LoopbackNode) -> None:
         assert session.list_names(domain="SHOP") == ["sales"]
 
 
-def test_listing_restarts_if_names_change_between_pages(
-    node: LoopbackNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with nervix_ffi.connect(node.uri, domain="trial") as session:
-        session.run_script(
-            "".join(f"CREATE SCHEMA s{number} (id U32);" for number in range(100, 250))
-        )
-        suggest = session.suggest
-
-        def change(*args: object, **kwargs: object) -> object:
-            page = suggest(*args, **kwargs)  # type: ignore[arg-type]
-            session.execute("CREATE IF NOT EXISTS SCHEMA s0 (id U32);")
-            return page
-
-        monkeypatch.setattr(session, "suggest", change)
-        assert session._complete_all("SHOW CREATE SCHEMA ", Deadline(None, None)) == [
-            "s0",
-            *(f"s{number}" for number in range(100, 250)),
-        ]
-
-
-def test_snapshot_has_fields_and_statistics() -> None:
+def test_graph_of_a_lone_relay() -> None:
     script = """CREATE SCHEMA s (id U64, grid ARRAY<F32, 2, 3> OPTIONAL);
         CREATE RELAY r SCHEMA s UNBRANCHED; START;"""
     with LoopbackNode(load=script) as node, node.connect() as session:
         rows = session.subscribe("r", where="input.id IN $1", params=[[1, 2**63]])
         node.publish("r", [{"id": 1}, {"id": 2}, {"id": 2**63}])
         assert [row["id"] for row in rows.next(timeout=30).rows()] == [1, 2**63]
-        graph = json.loads(session._snapshot(None, Deadline(30, None)).graph_json)
-    assert graph["statistics"]["messages_total"] == 3
-    assert graph["nodes"][0]["schema_fields"] == [
-        {"name": "id", "ty": "U64"},
-        {"name": "grid", "ty": "ARRAY<ARRAY<F32, 3>, 2>", "optional": True},
-    ]
+        assert [(node.name, node.kind) for node in session.graph().nodes] == [("r", "relay")]
+
+
+def test_wrong_name_lists_the_right_ones() -> None:
+    with LoopbackNode(load=SHOP_GRAPH) as node, node.connect() as session:
+        with pytest.raises(
+            nervix_ffi.CommandFailed, match="an ingestor; the relays are: sales"
+        ) as e:
+            session.subscribe("till")
+        assert "SUBSCRIPTION" not in str(e.value)
+        with pytest.raises(nervix_ffi.RejectedError, match="a relay; the emitters are: ledger"):
+            session.open_consumer("sales")
+        with pytest.raises(nervix_ffi.CommandFailed, match=r"1 \| price > 1\n  \| \^") as e:
+            session.subscribe("sales", where="price > 1")
+        assert e.value.hint is None

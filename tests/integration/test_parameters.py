@@ -117,7 +117,6 @@ def test_parameters_must_match_values(query: str, values: list[int] | None) -> N
         Session.open_consumer,
         lambda session, text: session.relay_state("sales", key={text: 1}),
         lambda session, text: session.subscribe("sales", name=text),
-        lambda session, text: session.subscribe("sales", delivery=text),
         lambda session, text: session.subscribe("sales", sample_rate=text),
         lambda session, text: session.subscribe("sales", where=f"TRUE; x {text}"),
     ],

@@ -225,3 +225,11 @@ def test_nul_survives_in_rows_and_parameters(node: LoopbackNode, session: Sessio
     readings = session.subscribe("readings", where="note = $1", params=["a\0b"])
     node.publish("readings", [reading(1, "a"), reading(2, "a\0b")], domain=DOMAIN)
     assert readings.next(timeout=TIMEOUT_S).rows() == [reading(2, "a\0b")]
+
+
+def test_rows_end_when_idle(node: LoopbackNode, session: Session) -> None:
+    with session.subscribe("readings") as readings:
+        assert list(readings.rows(idle_timeout=0.01)) == []
+        publish(node, 1, 2)
+        assert next(readings.rows())["id"] == 1
+        assert [row["id"] for row in readings.rows(idle_timeout=0)] == [2]

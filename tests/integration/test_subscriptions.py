@@ -324,7 +324,7 @@ def test_deleting_an_ended_subscription_sends_nothing(
 def test_dropped_rows_are_counted(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     """When a batch overflows the node's queue, every row is delivered or reported lost."""
     total = 40_000
-    subscription = session.subscribe("readings", delivery="DROPPING")
+    subscription = session.subscribe("readings", dropping=True)
     reader = BackgroundCall(lambda: account(subscription, total))
     node.publish("readings", [reading(number) for number in range(total)], domain=DOMAIN)
     read, lost = reader.result()
@@ -376,7 +376,7 @@ def test_overflow_is_isolated(node: LoopbackNode, session: nervix_ffi.Session) -
 
 @pytest.mark.rule("S-8", "S-5", "B-7")
 def test_continues_after_overflow(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    subscription = session.subscribe("readings", delivery="BLOCKING")
+    subscription = session.subscribe("readings")
     flood(node)
     wait(node, subscriptions={"exactly": 0})
     overflow = next_event(subscription)

@@ -26,7 +26,7 @@ def run(name: str, *arguments: Path, **variables: str) -> str:
 
 
 def test_flights() -> None:
-    assert "336776 rows processed" in run("flights_ray.py")
+    assert "336776 completed" in run("flights_ray.py")
 
 
 @pytest.mark.parametrize("engine", ["ray", "spark", "dask"])

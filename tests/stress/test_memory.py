@@ -26,7 +26,7 @@ def measure() -> tuple[int, int]:
     with (
         LoopbackNode(load=GRAPH) as node,
         connect(node) as session,
-        session.subscribe("readings", delivery="BLOCKING") as subscription,
+        session.subscribe("readings") as subscription,
     ):
 
         def read(count: int) -> None:

@@ -16,17 +16,17 @@ ABSENT: dict[str, Any] = {
     "where": None,
     "params": None,
     "name": None,
-    "delivery": None,
+    "dropping": False,
     "sample_rate": None,
 }
 
 
 def test_subscribe_options() -> None:
     statement = subscribe_statement(
-        "r", where="delay > 15", params=None, name="s", delivery="BLOCKING", sample_rate=0.5
+        "r", where="delay > 15", params=None, name="s", dropping=True, sample_rate=0.5
     )
     assert (
-        statement == "CREATE SUBSCRIPTION s TO r BLOCKING BATCH SAMPLE RATE 0.5 WHERE delay > 15;"
+        statement == "CREATE SUBSCRIPTION s TO r DROPPING BATCH SAMPLE RATE 0.5 WHERE delay > 15;"
     )
 
 

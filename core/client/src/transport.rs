@@ -156,12 +156,13 @@ async fn dial(origin: &Origin, connect_timeout: Duration) -> Result<Socket, Stri
                     reads: ReadCounter::default(),
                 });
             }
-            Ok(Err(error)) => failures.push(format!("{address}: {error}")),
-            Err(_) => failures.push(format!("{address}: no answer")),
+            Ok(Err(error)) => failures.push(error.to_string()),
+            Err(_) => failures.push("no answer".to_owned()),
         }
     }
+    failures.dedup();
     Err(format!(
-        "connecting failed ({}): check that a node listens there",
+        "{}; check that a node listens there",
         failures.join("; ")
     ))
 }

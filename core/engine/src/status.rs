@@ -34,7 +34,7 @@ const NAMES: [&str; 17] = [
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable(reason) => write!(f, "cannot be reached: {reason}"),
+            Self::Unreachable(reason) => f.write_str(reason),
             Self::Status {
                 code: UNAUTHENTICATED,
                 message,

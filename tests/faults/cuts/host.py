@@ -376,7 +376,7 @@ class Host:
         self.history.rows[relay] = []
         self.subscriptions[relay] = self.retry(
             lambda: self.session.subscribe(
-                relay, name=relay, delivery=delivery, timeout=self.timeout
+                relay, name=relay, dropping=delivery == "DROPPING", timeout=self.timeout
             )
         )
         self.track("subscription", relay)

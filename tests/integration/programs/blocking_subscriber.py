@@ -6,7 +6,7 @@ import nervix_ffi
 
 with (
     nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30) as session,
-    session.subscribe("readings", delivery="BLOCKING") as subscription,
+    session.subscribe("readings") as subscription,
 ):
     print("SUBSCRIBED", flush=True)
     seen = []

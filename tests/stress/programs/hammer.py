@@ -72,7 +72,7 @@ class Objects:
 
     def __init__(self, uri: str) -> None:
         self.session = nervix_ffi.connect(uri, domain=DOMAIN, timeout=30)
-        self.subscription = self.session.subscribe("readings", delivery="DROPPING", timeout=30)
+        self.subscription = self.session.subscribe("readings", dropping=True, timeout=30)
         self.producer = self.session.open_producer("gated", FIELDS, timeout=30)
         self.consumer = self.session.open_consumer("out", FIELDS, timeout=30)
         self.clock = self.session.attach_clock("beat", timeout=30)
@@ -222,7 +222,7 @@ class Hammer:
         self.objects.session.suggest("CREATE ", **self.limit(rng))
 
     def subscribe(self, rng: random.Random) -> None:
-        with self.objects.session.subscribe("readings", delivery="DROPPING", timeout=1) as other:
+        with self.objects.session.subscribe("readings", dropping=True, timeout=1) as other:
             self.events.put(other.next(**self.limit(rng)))
 
     def reopen(self, rng: random.Random) -> None:

@@ -11,7 +11,7 @@ import traceback
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import pyarrow
 
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
 #: Maximum pause between steps, to limit CPU use.
 MAX_PAUSE_S = 0.04
-
-DELIVERIES: list[Literal["BLOCKING", "DROPPING"] | None] = ["BLOCKING", "DROPPING", None]
 
 
 class Worker:
@@ -250,7 +248,7 @@ class Subscriber(Worker):
     def step(self) -> None:
         try:
             subscription = self.soak.shared.subscribe(
-                RELAY, delivery=self.rng.choice(DELIVERIES), **self.calls.limits()
+                RELAY, dropping=self.rng.random() < 1 / 3, **self.calls.limits()
             )
         except nervix_ffi.CommandFailed:
             self.ledger.count("subscription refused")
@@ -681,7 +679,7 @@ class ShortSessionWorker(Worker):
         session.suggest("CREATE RE", **self.calls.limits())
 
     def subscribe(self, session: nervix_ffi.Session) -> None:
-        subscription = session.subscribe(RELAY, delivery="DROPPING", **self.calls.limits())
+        subscription = session.subscribe(RELAY, dropping=True, **self.calls.limits())
         with suppress(nervix_ffi.DeadlineError):
             subscription.next(timeout=1.0)
         if self.rng.random() < 0.5:
