@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 import re
+from pathlib import Path
 from typing import Any
 
 import griffe
@@ -11,6 +13,11 @@ import griffe
 EXAMPLE = re.compile(r"^>>> .*(?:\n.+)*", re.MULTILINE)
 
 NAME = re.compile(r"``(\w+(?:\.\w+)*)(?:\(\))?``")
+
+#: A reference to a page or a section of the guide, which may span lines.
+GUIDE = re.compile(r'(guide:?\s+)"([^"]+)"')
+
+DOCS = Path(__file__).resolve().parent.parent / "docs"
 
 
 class Docstrings(griffe.Extension):
@@ -24,10 +31,27 @@ class Docstrings(griffe.Extension):
         """Rewrite the docstrings of an object and its members."""
         if obj.docstring:
             text = NAME.sub(lambda match: link(match, obj, package), obj.docstring.value)
+            text = GUIDE.sub(link_guide, text)
             obj.docstring.value = EXAMPLE.sub(r"```pycon\n\g<0>\n```", text) + members(obj)
         for member in obj.members.values():
             if not member.is_alias:
                 self.prepare(member, package)
+        for base in obj.bases if obj.is_class else ():
+            if str(base).startswith("Stream[") and "next" not in obj.members:
+                method = copy.copy(obj.inherited_members["next"].final_target)
+                method.returns = base.slice  # In place of the type variable.
+                obj.set_member("next", method)
+
+
+def link_guide(match: re.Match[str]) -> str:
+    """Link a title to its page or section. Raises LookupError if the guide has none."""
+    title = " ".join(match[2].split())
+    pages = sorted(page for page in DOCS.rglob("*.md") if page.parent.name != "reference")
+    for level, anchor in (("#", ""), ("##", "#" + title.lower().replace(" ", "-"))):
+        for page in pages:
+            if f"{level} {title}" in page.read_text(encoding="utf-8").splitlines():
+                return f"{match[1]}[{title}](../{page.relative_to(DOCS).as_posix()}{anchor})"
+    raise LookupError(f"no page or section of the guide is called {title!r}")
 
 
 def members(obj: griffe.Object) -> str:

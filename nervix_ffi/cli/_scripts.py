@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -29,7 +30,9 @@ _files = click.argument(
     "files", metavar="FILE...", nargs=-1, required=True, type=click.File(encoding="utf-8-sig")
 )
 
-_report = click.option("--report", is_flag=True, help="Always show the server's impact report.")
+_report = click.option(
+    "--report", is_flag=True, help="Show the impact report even without a pause."
+)
 
 _STYLES = {"create": "green", "drop": "red", "alter": "yellow", "unchanged": "dim", "skip": "dim"}
 
@@ -94,7 +97,9 @@ def _planned(connect_options: dict[str, Any], files: tuple[Any, ...]) -> Iterato
 
 
 def _show_plan(changes: Plan, report: bool) -> None:
-    if changes.report and (report or any(step.warning for step in changes.steps)):
+    # The newer protocol version has no typed form of the pauses. An unknown format is shown.
+    never_pauses = set(re.findall(r"\w+_PAUSE\b", changes.report)) == {"NO_PAUSE"}
+    if changes.report and (report or not never_pauses):
         out.print(safe_text(changes.report, "dim"), end="\n\n")
     for step in changes.steps:
         out.print(safe_text(str(step), "yellow" if step.warning else _STYLES.get(step.action, "")))

@@ -21,7 +21,7 @@ PLAIN = {
     *("Column", "Diagnostic", "Duration", "Event", "Field", "Level", "LoadResult", "Outcome"),
     *("ReadOptions", "RowRange", "SubmissionOutcome", "SubscriptionEnded", "Suggestion", "Table"),
     *("Timestamp", "Gap.is_lower_bound", "Gap.rows", "Schema.names", "Session.closed"),
-    *("Plan.checked", "Plan.steps", "Plan.unchecked", "get_include", "library"),
+    *("Plan.checked", "Plan.steps", "Plan.unchecked", "get_include", "library", "Graph"),
 }
 
 
@@ -92,6 +92,7 @@ CASES: dict[str, Case] = {
     "Session.domain_clock": lambda w: w.session_with_clock.domain_clock("paced"),
     "Session.domains": lambda w: w.session.domains(),
     "Session.execute": lambda w: w.session.execute(w.create()),
+    "Session.graph": lambda w: w.session.graph(),
     "Session.list_names": lambda w: w.session.list_names(),
     "Session.next_clock_event": lambda w: expiring(w.session_with_clock.next_clock_event),
     "Session.next_event": lambda w: w.session_with_events.next_event(),
