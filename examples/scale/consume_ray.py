@@ -1,7 +1,6 @@
 """Share an emitter between Ray actors, until it is idle for ten seconds."""
 
 import os
-from contextlib import suppress
 from typing import Any
 
 import ray
@@ -15,10 +14,9 @@ class Worker:
         with (
             nervix_ffi.connect(server, domain="shop") as session,
             session.open_consumer("ledger", credit_bytes=2 << 20) as ledger,
-            suppress(nervix_ffi.DeadlineError),
         ):
-            while True:
-                with ledger.next(timeout=10) as delivery:
+            for delivery in ledger.deliveries(idle_timeout=10):
+                with delivery:
                     rows += len(delivery.rows())
         return rows
 
