@@ -286,8 +286,18 @@ impl World {
         outstanding.insert(id, size);
         let suspended = *admission == ProducerAdmission::Suspended;
         let fault_percent = 30;
+        // Make the engine time a retry while it may not restore its other endpoints.
+        let session = &self.cluster.sessions[&conn];
+        let stalled = !self.calm && session.transaction.is_some() && self.rng.chance(70.0);
+        if stalled {
+            let others: Vec<u64> = session.endpoints.keys().copied().collect();
+            for other in others.into_iter().filter(|other| *other != submit.producer) {
+                self.end_attachment(conn, other, ProducerEndReason::Relocated);
+            }
+        }
         let body = match self.rng.within(0, 100) {
             _ if suspended => batch_refused(SubmissionRefusal::Suspended),
+            _ if stalled => batch_refused(SubmissionRefusal::Busy),
             _ if self.calm => {
                 self.admit(&submit.batch, true);
                 batch_completed()

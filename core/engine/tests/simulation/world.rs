@@ -328,7 +328,9 @@ impl World {
             }
             let scheduled = self.agenda.remove(&(time, sequence)).unwrap();
             self.now = self.now.max(time);
-            if sequence % 4 == 0 {
+            // A transaction blocks restorations, whose overdue timers could hide others.
+            let mut sessions = self.cluster.sessions.values();
+            if sequence % 4 == 0 || sessions.any(|session| session.transaction.is_some()) {
                 self.wake_early();
             }
             self.handle_event(scheduled);
