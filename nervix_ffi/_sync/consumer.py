@@ -429,7 +429,7 @@ class Delivery(Table, RowContainer):
             )
 
     def close(self) -> None:
-        """Release the delivery. If it is unsettled, it is redelivered after the ACK TIMEOUT."""
+        """Finish with the delivery. If it is unsettled, it is redelivered after ACK TIMEOUT."""
         self._unsettled = False
         self._handle.close()
         if not library().bundled:  # There, a native delivery may keep its session connected.

@@ -173,12 +173,12 @@ fn invalid_delivery_is_reported() {
     let (_server, session) = connect();
     let (producer, consumer) = (producer(&session), consumer(&session));
     let one_row = batch(fields(), 1).stream().unwrap().to_vec();
-    for (stream, word) in [
-        (one_row, "members"),
-        (b"no stream".to_vec(), "continuation"),
-    ] {
+    // This server ignores a read that finds no batch, and the consumer reads ahead.
+    for stream in [one_row, b"no stream".to_vec()] {
         let submission = producer.submit_ipc(&stream, None).unwrap();
         producer.rejoin(submission, None).unwrap();
+    }
+    for word in ["members", "continuation"] {
         let delivery = consumer.next(None).unwrap();
         for _ in 0..2 {
             let error = delivery.batch().unwrap_err();
@@ -243,19 +243,11 @@ fn session_closes_with_last_handle() {
     drop(producer);
     let delivery = consumer.next(None).unwrap();
     drop(consumer);
-    // The delivery keeps the session open after its consumer is dropped.
+    // Without its consumer a delivery cannot be settled, so it does not keep the session open.
+    while !matches!(server.next(), ServerEvent::Reset(_)) {}
     assert_eq!(delivery.ack(None).unwrap_err().kind, ErrorKind::Rejected);
-    let (mut ingestor, mut emitter) = (false, false);
-    while !(ingestor && emitter) {
-        match request(&server) {
-            ClientRequest::CloseIngestorRequest(_) => ingestor = true,
-            ClientRequest::CloseEmitterRequest(_) => emitter = true,
-            _ => {}
-        }
-    }
     let batch = delivery.batch().unwrap();
     drop(delivery);
-    assert!(matches!(server.next(), ServerEvent::Reset(_)));
     // The batch outlives the session.
     assert_eq!(batch.rows(), 2);
 }
