@@ -23,7 +23,7 @@ from nervix_ffi._native.marshal import NULL, call_with_outputs, check, encode, r
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._text import one_line
 from nervix_ffi.enums import Part, Type
-from nervix_ffi.errors import InvalidArgumentError
+from nervix_ffi.errors import DataError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData, Lib
@@ -65,7 +65,10 @@ class Schema:
             self.fields = source.fields if isinstance(source, Schema) else source
         elif isinstance(source, ArrowSchemaExporter) and not isinstance(source, type):
             capsule = source.__arrow_c_schema__()
-            self.fields = tuple(arrow_fields(schema_pointer(capsule)))
+            pointer = schema_pointer(capsule)
+            if pointer.release == NULL:
+                raise DataError("the Arrow schema was already consumed")
+            self.fields = tuple(arrow_fields(pointer))
         else:
             self.fields = _derive_fields(source)
         self.key_fields = key_fields

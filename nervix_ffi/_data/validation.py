@@ -29,6 +29,9 @@ def check_sizes(data: Any) -> None:
     is_array = isinstance(data, (pyarrow.Array, pyarrow.ChunkedArray))
     if (is_table or is_array) and not _is_valid(data, full=False):
         raise DataError(_MALFORMED, column=_find_oversized_column(data) if is_table else None)
+    if isinstance(data, pyarrow.Table):  # Exporting slices each column wherever any chunk ends.
+        for batch in data.to_batches():
+            check_sizes(batch)
 
 
 def validate_batches(batches: Iterable[Any], file: str | None, first_row: int) -> Iterator[Any]:

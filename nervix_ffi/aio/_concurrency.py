@@ -19,6 +19,7 @@ from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.rows import snapshot
+from nervix_ffi._files.tables import read_table
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi.aio._wait import pause
@@ -162,7 +163,9 @@ class BatchReader:
     def _split_items(self, items: list[Any]) -> Iterator[tuple[int, Batch]]:
         table = items.pop() if is_arrow(items[-1]) else None
         if table is not None and not isinstance(table, Sized):
-            table = import_pyarrow().table(table)  # Its length numbers the rows after it.
+            # Its length numbers the rows after it.
+            batches = list(read_table(table, self.position + len(items)))
+            table = import_pyarrow().Table.from_batches(batches) if batches else None
         start = self.position
         self.position += len(items) + (0 if table is None else len(table))
         if items:

@@ -185,6 +185,15 @@ def test_temporary_refusal_moves_to_the_next_server(shop: Shop, write: Any, refu
     assert write(Local(make_sales(IDS)), fields="item STRING, cents I64") == RowCounts(4000)
 
 
+def test_damaged_block_is_not_sliced() -> None:
+    from nervix_ffi.ray._slices import iter_slices
+
+    buffers = [None, pyarrow.py_buffer(numpy.array([0, 500, 2], "int32")), pyarrow.py_buffer(b"ab")]
+    table = pyarrow.table({"n": pyarrow.Array.from_buffers(pyarrow.binary(), 2, buffers)})
+    with pytest.raises(nervix_ffi.DataError):
+        next(iter_slices([table], 1))
+
+
 def test_tensors_become_lists() -> None:
     from ray.data.extensions import ArrowTensorArray
 

@@ -82,6 +82,21 @@ def test_pyarrow_objects_are_checked_against_their_buffers(wrap: str) -> None:
         Batch.from_data(Schema("n BYTES"), make())
 
 
+def test_wrong_offset_at_a_chunk_boundary_is_refused() -> None:
+    column = pa.ipc.open_file(damaged_file(500)).get_batch(0)["n"]
+    table = pa.table({"n": column, "m": pa.chunked_array([range(10)] * 2)})
+    with pytest.raises(DataError) as caught:
+        Batch.from_data(Schema("n BYTES, m I64"), table)
+    assert (caught.value.row, caught.value.column) == (None, "n"), "the core must not read it"
+
+
+def test_consumed_schema_capsule_is_refused() -> None:
+    exporter: Any = Exporter("__arrow_c_schema__", pa.schema([("n", pa.int64())]))
+    pa.schema(exporter)
+    with pytest.raises(DataError):
+        Schema(exporter)
+
+
 @pytest.mark.parametrize("offset", [500, -1])
 def test_other_exporters_are_checked_against_their_last_offset(offset: int) -> None:
     batch = pa.ipc.open_file(damaged_file(offset)).get_batch(0)
