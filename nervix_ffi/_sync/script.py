@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.lexer import identifier
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._partial import reported
 from nervix_ffi._pickling import Uncopyable
@@ -61,17 +61,21 @@ def run_statements(
     """Run statements in order. On failure, revert any transaction that they began."""
     if on_outcome is not None:
         check_callback(on_outcome, "on_outcome")
-    outcomes, begun = [], None
+    outcomes = []
+    begun = None
+    is_ending = False
     try:
         for statement in statements:
             domain = None if statement.selects else domain
             execution = session._prepare(statement.text, domain, line=statement.line)
             if statement.kind == "BEGIN":
                 begun = begun or execution
-            elif statement.kind in BOUNDARIES:
-                begun = None
+            is_ending = statement.kind in BOUNDARIES and statement.kind != "BEGIN"
             with naming_file(statement.file):
                 outcomes.append(execution.run(cancel=cancel))
+            if is_ending:
+                begun = None
+                is_ending = False
             if on_outcome is not None:
                 call_back(on_outcome, outcomes[-1])
     except BaseException as error:
@@ -79,7 +83,11 @@ def run_statements(
             error.preceding = _list_effects(statements, outcomes)
             if error.execution is begun:  # It was refused, so any transaction is the caller's.
                 begun = None
-        if begun is not None:
+        if begun is not None and is_ending:
+            # The COMMIT may have been sent, and only the bundled library knows whether it was.
+            if library().bundled:
+                lib.nxx_execution_abandon_transaction(begun._pointer)
+        elif begun is not None:
             try:
                 with suppress(Error):
                     session._prepare("REVERT;").run(timeout=REVERT_TIMEOUT_S)

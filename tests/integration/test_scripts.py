@@ -97,3 +97,19 @@ def test_unfinished_transaction_warns(
 ) -> None:
     session.run_script(f"BEGIN; {SCHEMA}{ending}")
     assert sum("still open" in message for message in caplog.messages) == warnings
+
+
+def test_script_cancelled_before_its_commit_reverts(session: nervix_ffi.Session) -> None:
+    cancel = nervix_ffi.CancelToken()
+    outcomes = []
+
+    def cancel_after_create(outcome: nervix_ffi.Outcome) -> None:
+        outcomes.append(outcome)
+        if len(outcomes) == 2:
+            cancel.trigger()
+
+    with pytest.raises(nervix_ffi.CancelledError):
+        session.run_script(
+            f"BEGIN; {SCHEMA} COMMIT;", on_outcome=cancel_after_create, cancel=cancel
+        )
+    assert session.execute(SCHEMA).transaction is None
