@@ -43,6 +43,8 @@ def wait(
 ) -> None:
     """Call a blocking function of the library, and forward the session's log meanwhile.
 
+    The library never calls back, so no call is made from one of its Tokio threads (B-5).
+
     Args:
         handle: The object to pass as the first argument, if any. Closing it ends the call.
         function: The C function.
