@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
 
 BATCH_ROWS = 16_384
-#: What the rows that are decoded at once should take at most.
+#: The memory limit for the rows that are decoded at once.
 BATCH_BYTES = 32 << 20
 #: The rows that are read in advance to measure a row group's values.
 SAMPLE_ROWS = 8

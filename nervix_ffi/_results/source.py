@@ -1,4 +1,4 @@
-"""What a load has seen of its source, so that resuming can refuse a different one."""
+"""The record of a load's source, which lets resuming refuse a different one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``draft`` refuses, warns about and calls things."""
+"""The refusals, warnings and field names of ``draft``."""
 
 from __future__ import annotations
 

@@ -113,7 +113,7 @@ struct Level<'a> {
     fixed_length: Option<usize>,
     elements: Option<Box<Level<'a>>>,
     budget: &'a Budget,
-    /// What each cell takes from the budget, apart from its text or elements.
+    /// The bytes that each cell takes from the budget, apart from its text or elements.
     cell_bytes: usize,
     len: usize,
     values: MutableBuffer,

@@ -26,7 +26,7 @@ const STRING: Types = 32;
 const ANY: Types = Types::MAX;
 const LIST_SHIFT: usize = 8;
 
-/// What programs write for a missing value. Being constants, these may appear in messages.
+/// Common spellings of a missing value. Being constants, these may appear in messages.
 const NULL_MARKERS: [&str; 12] = [
     "NA", "N/A", "n/a", "na", "#N/A", "NULL", "null", "None", "\\N", "?", "-", ".",
 ];

@@ -14,7 +14,7 @@ pub(super) enum Format {
     #[default]
     Csv,
     JsonLines,
-    /// What follows the opening bracket of a JSON array of objects.
+    /// The text after the opening bracket of a JSON array of objects.
     JsonArray,
     /// JSON Lines with tagged objects for the host's types that JSON lacks.
     Rows,
