@@ -1,4 +1,4 @@
-"""Command latency, with and without many open subscriptions."""
+"""Command latency, with and without many open subscriptions or prepared executions."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from contextlib import suppress
 import pytest
 
 import nervix_ffi
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.benchmarks.echo import echo
 from tests.benchmarks.support import timed
 from tests.support import GRAPH, TIMEOUT_S, connect
 
 SUBSCRIPTIONS = 1000
+EXECUTIONS = 50_000
 
 
 def command(session: nervix_ffi.Session) -> Callable[[], object]:
@@ -55,3 +56,28 @@ def test_command_with_subscriptions(compare: Callable[..., None]) -> None:
             goal="time ≤ 1.1",
             rounds=30,
         )
+
+
+@pytest.mark.timeout(600)
+def test_calls_with_prepared_executions(compare: Callable[..., None]) -> None:
+    with (
+        LoopbackNode(load=SHOP_GRAPH) as node,
+        node.connect() as alone,
+        node.connect() as busy,
+        alone.open_producer("till") as alone_producer,
+        busy.open_producer("till") as busy_producer,
+    ):
+        executions = [busy.prepare("SHOW CLUSTER STATUS;") for _ in range(EXECUTIONS)]
+        rows = [{"item": "desk", "cents": 1}]
+        for name, ours, theirs in [
+            ("command", command(busy), command(alone)),
+            ("send", lambda: busy_producer.send(rows), lambda: alone_producer.send(rows)),
+        ]:
+            compare(
+                f"a {name} beside {len(executions):,} prepared executions",
+                timed(ours, calls=100),
+                "with none",
+                timed(theirs, calls=100),
+                goal="time ≤ 1.1",
+                rounds=30,
+            )
