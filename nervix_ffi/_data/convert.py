@@ -22,10 +22,6 @@ CoreOptions: TypeAlias = Mapping[str, Any]
 Report: TypeAlias = dict[str, Any]
 
 
-class BudgetError(DataError):
-    """The rows take more memory than one conversion may use. Fewer at a time may fit."""
-
-
 def convert_arrow(
     schema: Schema, data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions
 ) -> CData:
@@ -40,18 +36,13 @@ def convert_arrow(
             raise DataError(f"the stream cannot be read: {error}") from error
     check_sizes(data)
     batch = Owner("nx_batch", lib.nx_batch_release)
-    report = Owner("nxx_text", lib.nxx_text_free)
     stream, _owner = export_stream(data)
     try:
-        check(
-            lib.nxx_batch_from_stream(
-                schema._native, stream, *_encode(options), batch.address, report.address
-            )
-        )
+        check(lib.nxx_batch_from_stream(schema._native, stream, *_encode(options), batch.address))
+    except DataError:
+        raise
     except InvalidArgumentError as error:  # The stream is consumed, malformed or unsupported.
         raise DataError(str(error)) from None
-    if not batch:
-        _read_report(report)
     return batch.pointer
 
 
@@ -111,7 +102,4 @@ def _encode(options: CoreOptions) -> tuple[bytes, int]:
 
 def _read_report(out: Owner) -> Report:
     report: Report = json.loads(read_text(out))
-    if "error" in report:
-        details = report["error"]
-        raise (BudgetError if details.pop("too_large") else DataError)(**details)
     return report

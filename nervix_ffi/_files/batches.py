@@ -11,7 +11,6 @@ from typing import Any
 
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.convert import (
-    BudgetError,
     CoreOptions,
     convert_arrow,
     convert_text,
@@ -27,6 +26,7 @@ from nervix_ffi._files.options import TEXT_FORMATS, ReadOptions, check_applicabl
 from nervix_ffi._files.paths import InputFile, find_files, is_file, is_pipe
 from nervix_ffi._files.tables import is_table, read_table, read_table_file
 from nervix_ffi._files.text import TextReader
+from nervix_ffi._native.marshal import BudgetError
 from nervix_ffi._results.contract import Grant
 from nervix_ffi._results.source import SourceRecord
 from nervix_ffi.errors import DataError

@@ -12,7 +12,6 @@ from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._data.convert import (
-    BudgetError,
     CoreOptions,
     Report,
     convert_arrow,
@@ -25,6 +24,7 @@ from nervix_ffi._files.options import TEXT_FORMATS, ReadOptions, check_applicabl
 from nervix_ffi._files.paths import InputFile, find_files
 from nervix_ffi._files.tables import read_table_file
 from nervix_ffi._files.text import TextReader
+from nervix_ffi._native.marshal import BudgetError
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
 #: The memory for trying a type on some rows.

@@ -8,7 +8,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._enum import enum_or_int
-from nervix_ffi._native.library import VARIABLE, ffi, has_extension, lib, library
+from nervix_ffi._native.library import VARIABLE, compiled, ffi, has_extension, lib, library
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._text import one_line
 from nervix_ffi.enums import ErrorKind, OpenRefusal, RestorationCause
@@ -16,6 +16,7 @@ from nervix_ffi.errors import (
     CancelledError,
     ClosedError,
     ConnectError,
+    DataError,
     DeadlineError,
     Error,
     EventOverflowError,
@@ -53,6 +54,10 @@ ERROR_CLASSES: dict[int, type[Error]] = {
     ErrorKind.INTERRUPTED: InterruptedReadError,
     ErrorKind.REOPEN_REQUIRED: ReopenRequiredError,
 }
+
+
+class BudgetError(DataError):
+    """The rows take more memory than one conversion may use. Fewer at a time may fit."""
 
 
 def unsupported_error(feature: str) -> UnsupportedError:
@@ -170,6 +175,10 @@ def check(error: CData) -> None:
 def read_error(error: CData, lib: Lib = lib) -> Error:
     """Convert a native error to an exception. ``lib`` is the library that created it."""
     (message,) = call_with_outputs(lib.nx_error_message, error, out="text")
+    if lib is compiled or has_extension("nxx_error_data"):
+        data = read_json(lib.nxx_error_data, error)
+        if data is not None:
+            return (BudgetError if data.pop("too_large") else DataError)(message, **data)
     refusal = call_with_outputs(lib.nx_error_open_refusal, error, out="nx_open_refusal")
     if refusal is not None and refusal[0] in _NO_CREDIT:
         message += "; pass a smaller credit_bytes to every producer and consumer, or close some"

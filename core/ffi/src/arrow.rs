@@ -14,10 +14,9 @@ use arrow_schema::{DataType, Fields};
 use nervix_batch::{write_text, Batch, Conversion, DataError, Options};
 use nervix_client::batch_error;
 use nervix_wire::types::RowSchema;
-use serde_json::json;
 
 use crate::arguments::{export, invalid, FfiResult, MaybeOut, Out, Parameter, Shared};
-use crate::convert::put_batch;
+use crate::convert::data_error;
 use crate::event::type_error;
 use crate::text::TextObject;
 
@@ -231,11 +230,10 @@ export! {
         stream: ArrowArrayStream,
         (options, options_len): &str,
         out: Out<*mut Batch>,
-        report: Out<*mut TextObject>,
     ) -> FfiResult {
         let (mut stream, options) = (stream, Options::parse(options).map_err(batch_error)?);
         let result = read_foreign(|| stream.batch(&schema.0, &options))?;
-        put_batch(result.map(|batch| (batch, json!({}))), out, report)
+        out.put_shared(std::sync::Arc::new(result.map_err(data_error)?))
     }
 
     fn nxx_text_from_stream(

@@ -4,27 +4,24 @@ use std::sync::Arc;
 
 use nervix_batch::{infer_text, read_text, Batch, Consumed, DataError, InferredColumn, Options};
 use nervix_client::batch_error;
+use nervix_engine::{Error, RefusedData};
 use nervix_wire::types::RowSchema;
 use serde_json::{json, Value};
 
-use crate::arguments::{export, FfiResult, Out, Shared};
+use crate::arguments::{export, invalid, Out, Shared};
 use crate::text::TextObject;
 
-fn error_report(error: &DataError) -> Value {
-    let DataError {
-        reason,
-        column,
-        row,
-        line,
-        too_large,
-    } = error;
-    json!({"error": {
-        "reason": reason,
-        "column": column,
-        "row": row,
-        "line": line,
-        "too_large": too_large,
-    }})
+pub(crate) fn data_error(error: DataError) -> Error {
+    let data = RefusedData {
+        column: error.column,
+        row: error.row,
+        line: error.line,
+        too_large: error.too_large,
+    };
+    Error {
+        data: Some(Box::new(data)),
+        ..invalid(error.reason)
+    }
 }
 
 fn text_report(consumed: &Consumed, columns: &[InferredColumn]) -> Value {
@@ -52,20 +49,6 @@ fn text_report(consumed: &Consumed, columns: &[InferredColumn]) -> Value {
     json!({"rows": rows, "bytes": bytes, "lines": lines, "header": header, "columns": columns})
 }
 
-/// Outputs a batch and its report or, on failure, NULL and an error report.
-pub(crate) fn put_batch(
-    result: Result<(Batch, Value), DataError>,
-    out: Out<*mut Batch>,
-    report: Out<*mut TextObject>,
-) -> FfiResult {
-    let (batch, json) = match result {
-        Ok((batch, json)) => (Some(Arc::new(batch)), json),
-        Err(error) => (None, error_report(&error)),
-    };
-    out.put_shared(batch)?;
-    report.put_boxed(TextObject(json.to_string()))
-}
-
 export! {
     fn nxx_batch_from_text(
         schema: Shared<RowSchema>,
@@ -74,9 +57,10 @@ export! {
         out: Out<*mut Batch>,
         report: Out<*mut TextObject>,
     ) -> FfiResult {
-        let result = read_text(&schema.0, block, &Options::parse(options).map_err(batch_error)?);
-        let result = result.map(|(batch, consumed)| (batch, text_report(&consumed, &[])));
-        put_batch(result, out, report)
+        let options = Options::parse(options).map_err(batch_error)?;
+        let (batch, consumed) = read_text(&schema.0, block, &options).map_err(data_error)?;
+        out.put_shared(Arc::new(batch))?;
+        report.put_boxed(TextObject(text_report(&consumed, &[]).to_string()))
     }
 
     fn nxx_infer_columns(
@@ -84,10 +68,8 @@ export! {
         (options, options_len): &str,
         report: Out<*mut TextObject>,
     ) -> FfiResult {
-        let json = match infer_text(block, &Options::parse(options).map_err(batch_error)?) {
-            Ok((columns, consumed)) => text_report(&consumed, &columns),
-            Err(error) => error_report(&error),
-        };
-        report.put_boxed(TextObject(json.to_string()))
+        let options = Options::parse(options).map_err(batch_error)?;
+        let (columns, consumed) = infer_text(block, &options).map_err(data_error)?;
+        report.put_boxed(TextObject(text_report(&consumed, &columns).to_string()))
     }
 }

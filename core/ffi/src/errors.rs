@@ -1,8 +1,10 @@
 //! `nx_error` and its codes.
 
 use nervix_engine::{single_line, Error};
+use serde_json::json;
 
-use crate::arguments::{export, export_free, MaybeOut, MaybeOutBytes, Text};
+use crate::arguments::{export, export_free, MaybeOut, MaybeOutBytes, Out, Text};
+use crate::text::TextObject;
 
 /// nx_error.
 pub(crate) struct ErrorObject {
@@ -36,6 +38,16 @@ export! {
 
     fn nxx_error_unauthenticated(error: &ErrorObject) -> bool {
         error.error.unauthenticated
+    }
+
+    fn nxx_error_data(error: &ErrorObject, out: Out<*mut TextObject>) -> bool {
+        let Some(data) = &error.error.data else {
+            return false;
+        };
+        let json = json!({
+            "column": data.column, "row": data.row, "line": data.line, "too_large": data.too_large,
+        });
+        out.put_boxed(TextObject(json.to_string())).is_ok()
     }
 
     fn nx_error_open_refusal(error: &ErrorObject, refusal: MaybeOut<i32>) -> bool {

@@ -114,7 +114,7 @@ export! {
         position: u64,
         (basis, basis_len): &[u8],
     ) -> FfiResult {
-        let bytes = basis.try_into().map_err(|_| invalid("the basis must be 32 bytes"))?;
+        let bytes = basis.try_into().map_err(|_| invalid("a preview's basis must be 32 bytes"))?;
         options.preview = Some(TransactionPreviewIdentity {
             transaction_id: transaction.to_owned(),
             position,

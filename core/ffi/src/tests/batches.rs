@@ -10,6 +10,7 @@ use arrow_data::ArrayData;
 use arrow_schema::ffi::FFI_ArrowSchema;
 use arrow_schema::{DataType, Field};
 use nervix_batch::Batch;
+use nervix_client::batch_error;
 use nervix_wire::types::{RowField, RowSchema, ScalarType};
 
 use super::rows::{field, fixed, list, nullable, scalar, schema};
@@ -419,9 +420,9 @@ fn null_handles() {
             nx_batch_builder_finish(null_mut(), &mut batch),
             nxx_batch_arrow(null(), null_mut(), null_mut()),
             nxx_batch_arrow(sample().0, null_mut(), null_mut()),
-            nxx_batch_from_stream(null(), null_mut(), null(), 0, &mut batch, &mut null_mut()),
-            nxx_batch_from_stream(real.0, null_mut(), null(), 0, &mut batch, &mut null_mut()),
-            nxx_batch_from_stream(real.0, null_mut(), null(), 0, null_mut(), &mut null_mut()),
+            nxx_batch_from_stream(null(), null_mut(), null(), 0, &mut batch),
+            nxx_batch_from_stream(real.0, null_mut(), null(), 0, &mut batch),
+            nxx_batch_from_stream(real.0, null_mut(), null(), 0, null_mut()),
         ] {
             assert_eq!(kind(error), INVALID_ARGUMENT);
         }
@@ -486,20 +487,12 @@ impl Source {
 }
 
 fn import_stream(schema: &Schema, mut stream: ArrowArrayStream) -> Result<Owned, (i32, String)> {
-    let (mut batch, mut report) = (null_mut(), null_mut());
+    let mut batch = null_mut();
     // SAFETY: the schema and the stream are valid, and the output is writable.
-    let error =
-        unsafe { nxx_batch_from_stream(schema.0, &mut stream, null(), 0, &mut batch, &mut report) };
+    let error = unsafe { nxx_batch_from_stream(schema.0, &mut stream, null(), 0, &mut batch) };
     assert!(stream.release.is_none(), "a stream is always consumed");
     match take(error) {
-        (0, _) => {
-            // SAFETY: a successful call hands out a report.
-            let report = unsafe { Box::from_raw(report) };
-            match batch.is_null() {
-                true => Err((INVALID_ARGUMENT, report.0)),
-                false => Ok(Owned(batch)),
-            }
-        }
+        (0, _) => Ok(Owned(batch)),
         refused => Err(refused),
     }
 }

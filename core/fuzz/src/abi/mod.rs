@@ -403,6 +403,11 @@ impl<'n> Harness<'n> {
             self.step("nxx_batch_from_stream", &[]);
             self.step("nxx_text_from_stream", &[]);
             self.step("nxx_batch_from_text", &[]);
+            self.step(
+                "nxx_batch_from_text",
+                &[("block", Override::Text(b"other\n1"))],
+            );
+            self.step("nxx_error_data", &[]);
             self.step("nxx_infer_columns", &[]);
             let at = |column| [("column", Override::Number(column))];
             self.step("nx_batch_varlen", &at(1));

@@ -24,9 +24,7 @@ pub enum Argument {
 }
 
 /// Functions that may succeed with a NULL result.
-const MAY_BE_NULL: [&str; 7] = [
-    "nxx_batch_from_stream",
-    "nxx_batch_from_text",
+const MAY_BE_NULL: [&str; 5] = [
     "nx_session_domain_clock",
     "nx_producer_release",
     "nxx_subscription_peek",
