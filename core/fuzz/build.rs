@@ -43,20 +43,20 @@ fn without_comments(text: &str) -> String {
 /// Splits `const uint8_t **name`.
 fn parse_declaration(text: &str) -> Named {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let at = text.rfind([' ', '*']).map_or(0, |at| at + 1);
+    let index = text.rfind([' ', '*']).map_or(0, |index| index + 1);
     Named {
-        kind: text[..at]
+        kind: text[..index]
             .replace(" *", "*")
             .replace("*const*", "**")
             .trim()
             .to_owned(),
-        name: text[at..].to_owned(),
+        name: text[index..].to_owned(),
     }
 }
 
 impl Header {
     /// One declaration, without its semicolon.
-    fn declared(&mut self, text: &str) {
+    fn add_declaration(&mut self, text: &str) {
         let text = text.trim_start_matches('}').trim();
         if let Some(body) = text.strip_prefix("typedef enum ") {
             let (name, body) = body.split_once('{').expect("an enumeration has a body");
@@ -116,7 +116,7 @@ impl Header {
     }
 
     /// Classifies a return type.
-    fn returns(&self, kind: &str) -> String {
+    fn classify_return(&self, kind: &str) -> String {
         match kind {
             "nx_error*" => "Returns::Error".to_owned(),
             "bool" => "Returns::Bool".to_owned(),
@@ -133,7 +133,7 @@ impl Header {
     }
 
     /// Classifies the next parameter and returns how many C parameters it spans.
-    fn takes(&self, parameters: &[Named]) -> (String, usize) {
+    fn classify_parameter(&self, parameters: &[Named]) -> (String, usize) {
         let Named { kind, name } = &parameters[0];
         let next = parameters.get(1).map(|next| next.name.as_str());
         let has_length = next.is_some_and(|next| {
@@ -181,7 +181,7 @@ impl Header {
         for function in &self.functions {
             let parameters = function.parameters.iter().enumerate();
             let parameters =
-                parameters.map(|(at, param)| format!("a{at}: {}", self.rust(&param.kind)));
+                parameters.map(|(index, param)| format!("a{index}: {}", self.rust(&param.kind)));
             let parameters = parameters.collect::<Vec<_>>().join(", ");
             let result = match function.head.kind.as_str() {
                 "void" => String::new(),
@@ -195,14 +195,14 @@ impl Header {
             let mut takes = String::new();
             let mut rest = function.parameters.as_slice();
             while let Some(first) = rest.first() {
-                let (kind, count) = self.takes(rest);
+                let (kind, count) = self.classify_parameter(rest);
                 write!(takes, "(\"{}\", {kind}), ", first.name).unwrap();
                 rest = &rest[count..];
             }
             let arguments = function.parameters.iter().enumerate();
-            let arguments = arguments.map(|(at, param)| match param.kind.as_str() {
-                "bool" => format!("a[{at}] & 1 != 0"),
-                kind => format!("a[{at}] as {}", self.rust(kind)),
+            let arguments = arguments.map(|(index, param)| match param.kind.as_str() {
+                "bool" => format!("a[{index}] & 1 != 0"),
+                kind => format!("a[{index}] as {}", self.rust(kind)),
             });
             let arguments = arguments.collect::<Vec<_>>().join(", ");
             let a = if arguments.is_empty() { "_" } else { "a" };
@@ -211,7 +211,7 @@ impl Header {
                 code,
                 "    Function {{\n        name: \"{name}\",\n        returns: {},\
                 \n        takes: &[{takes}],",
-                self.returns(kind)
+                self.classify_return(kind)
             )
             .unwrap();
             writeln!(
@@ -257,7 +257,7 @@ fn main() {
         println!("cargo:rerun-if-changed={path}");
         let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
         for declaration in declarations(&without_comments(&text)) {
-            header.declared(declaration.trim());
+            header.add_declaration(declaration.trim());
         }
     }
     let out = std::env::var("OUT_DIR").expect("cargo sets OUT_DIR");

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use nervix_wire::types::{FieldTypeShape, RowField, RowSchema, ScalarType};
 
 use crate::fields::{arrow_fields, levels, width, REDACTED};
-use crate::{read, write, Refusal};
+use crate::{read, write, BatchError};
 
 /// Immutable columns of equal length.
 #[derive(Debug)]
@@ -60,8 +60,8 @@ impl Batch {
     /// Decodes an IPC stream, sharing its memory.
     ///
     /// # Errors
-    /// [`Refusal::Stream`] if it violates P-3 or does not match `schema`.
-    pub fn read(schema: Arc<RowSchema>, stream: Bytes) -> Result<Self, Refusal> {
+    /// [`BatchError::Stream`] if it violates P-3 or does not match `schema`.
+    pub fn read(schema: Arc<RowSchema>, stream: Bytes) -> Result<Self, BatchError> {
         let (columns, rows) = read::columns(&schema.fields, &stream)?;
         Ok(Self {
             schema,
@@ -99,16 +99,16 @@ impl Batch {
     /// Copies and validates foreign columns, ignoring list item names and declared nullability.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] for the first invalid column.
+    /// [`BatchError::Argument`] for the first invalid column.
     pub fn copy_from(
         schema: Arc<RowSchema>,
         rows: usize,
         columns: &[ArrayData],
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, BatchError> {
         let fields = arrow_fields(&schema.fields)?;
         let (actual, expected) = (columns.len(), fields.len());
         if actual != expected {
-            return Err(Refusal::Argument(format!(
+            return Err(BatchError::Argument(format!(
                 "expected {expected} columns, got {actual}"
             )));
         }
@@ -121,11 +121,13 @@ impl Batch {
             } else {
                 continue;
             };
-            return Err(Refusal::Argument(format!("the column {name:?}: {reason}")));
+            return Err(BatchError::Argument(format!(
+                "the column {name:?}: {reason}"
+            )));
         }
         let stream = write::stream(&fields, rows, columns)?;
         Self::read(schema, stream).map_err(|refusal| match refusal {
-            Refusal::Stream(reason) => Refusal::Argument(reason),
+            BatchError::Stream(reason) => BatchError::Argument(reason),
             other => other,
         })
     }
@@ -142,9 +144,9 @@ impl Batch {
     ///
     /// # Errors
     /// Fails if a column is redacted or too large.
-    pub fn stream(&self) -> Result<&Bytes, Refusal> {
+    pub fn stream(&self) -> Result<&Bytes, BatchError> {
         if self.redacted {
-            return Err(Refusal::Type(
+            return Err(BatchError::Type(
                 "a batch with redacted columns cannot be encoded as an IPC stream".to_owned(),
             ));
         }
@@ -167,7 +169,7 @@ impl Batch {
     ///
     /// # Errors
     /// Fails only if the columns do not match the schema, which the constructors prevent.
-    pub fn to_arrow(&self) -> Result<StructArray, Refusal> {
+    pub fn to_arrow(&self) -> Result<StructArray, BatchError> {
         let fields = arrow_fields(&self.schema.fields)?;
         let mark_redacted = |(column, field): (usize, &Arc<Field>)| match self.is_redacted(column) {
             true => Arc::new(
@@ -178,26 +180,26 @@ impl Batch {
         };
         let fields: Fields = fields.iter().enumerate().map(mark_redacted).collect();
         StructArray::try_new_with_length(fields, self.columns.clone(), None, self.rows)
-            .map_err(|error| Refusal::Type(error.to_string()))
+            .map_err(|error| BatchError::Type(error.to_string()))
     }
 
-    fn find(&self, column: usize) -> Result<(&RowField, &ArrayRef), Refusal> {
+    fn find(&self, column: usize) -> Result<(&RowField, &ArrayRef), BatchError> {
         let actual = self.schema.fields.get(column).zip(self.columns.get(column));
         actual.ok_or_else(|| {
             let count = self.columns.len();
-            Refusal::Argument(format!(
+            BatchError::Argument(format!(
                 "there is no column {column}: the batch has {count}"
             ))
         })
     }
 
     /// Returns a level's cells, trimmed to the range that the parent lists cover.
-    fn level(&self, column: usize, level: usize) -> Result<(&RowField, ArrayRef), Refusal> {
+    fn level(&self, column: usize, level: usize) -> Result<(&RowField, ArrayRef), BatchError> {
         let (field, array) = self.find(column)?;
         let count = levels(&field.field_type).count();
         if level >= count {
             let name = &field.name;
-            return Err(Refusal::Argument(format!(
+            return Err(BatchError::Argument(format!(
                 "there is no level {level}: the column {name:?} has {count}"
             )));
         }
@@ -223,8 +225,8 @@ impl Batch {
     /// Returns the number of cells at a level.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] if the column or level is out of range.
-    pub fn cells(&self, column: usize, level: usize) -> Result<usize, Refusal> {
+    /// [`BatchError::Argument`] if the column or level is out of range.
+    pub fn cells(&self, column: usize, level: usize) -> Result<usize, BatchError> {
         Ok(self.level(column, level)?.1.len())
     }
 
@@ -232,7 +234,7 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Batch::cells`].
-    pub fn states(&self, column: usize) -> Result<impl Iterator<Item = bool> + '_, Refusal> {
+    pub fn states(&self, column: usize) -> Result<impl Iterator<Item = bool> + '_, BatchError> {
         let (_, array) = self.find(column)?;
         Ok((0..self.rows).map(|row| array.is_valid(row)))
     }
@@ -240,12 +242,12 @@ impl Batch {
     /// Returns a list level's `len + 1` offsets, starting at 0.
     ///
     /// # Errors
-    /// As [`Batch::cells`]; [`Refusal::Type`] for a level without offsets.
-    pub fn offsets(&self, column: usize, level: usize) -> Result<Vec<u64>, Refusal> {
+    /// As [`Batch::cells`]; [`BatchError::Type`] for a level without offsets.
+    pub fn offsets(&self, column: usize, level: usize) -> Result<Vec<u64>, BatchError> {
         let (field, array) = self.level(column, level)?;
         match array.as_list_opt::<i32>() {
             Some(list) => Ok(from_zero(list.value_offsets()).collect()),
-            None => Err(Refusal::Type(format!(
+            None => Err(BatchError::Type(format!(
                 "level {level} of the column {:?} has no offsets: it is not a VEC",
                 field.name
             ))),
@@ -257,11 +259,11 @@ impl Batch {
         &self,
         column: usize,
         level: usize,
-    ) -> Result<(&RowField, ArrayRef, ScalarType), Refusal> {
+    ) -> Result<(&RowField, ArrayRef, ScalarType), BatchError> {
         let (field, array) = self.level(column, level)?;
         match levels(&field.field_type).nth(level).map(|ty| &ty.shape) {
             Some(FieldTypeShape::ScalarFieldType(scalar)) => Ok((field, array, scalar.scalar)),
-            _ => Err(Refusal::Type(format!(
+            _ => Err(BatchError::Type(format!(
                 "level {level} of the column {:?} holds lists: read its innermost level",
                 field.name
             ))),
@@ -271,11 +273,11 @@ impl Batch {
     /// How many bytes the values of the innermost level take.
     ///
     /// # Errors
-    /// As [`Batch::cells`]; [`Refusal::Type`] for lists, text and bytes.
-    pub fn fixed_len(&self, column: usize, level: usize) -> Result<usize, Refusal> {
+    /// As [`Batch::cells`]; [`BatchError::Type`] for lists, text and bytes.
+    pub fn fixed_len(&self, column: usize, level: usize) -> Result<usize, BatchError> {
         let (field, array, scalar) = self.scalar(column, level)?;
         let width = width(scalar).ok_or_else(|| {
-            Refusal::Type(format!(
+            BatchError::Type(format!(
                 "the column {:?} holds values of varying length; use the varlen accessor",
                 field.name
             ))
@@ -286,12 +288,17 @@ impl Batch {
     /// Copies the innermost level's fixed-width values to `out`.
     ///
     /// # Errors
-    /// As [`Batch::fixed_len`]; [`Refusal::Argument`] if `out` is not exactly that long.
-    pub fn write_fixed(&self, column: usize, level: usize, out: &mut [u8]) -> Result<(), Refusal> {
+    /// As [`Batch::fixed_len`]; [`BatchError::Argument`] if `out` is not exactly that long.
+    pub fn write_fixed(
+        &self,
+        column: usize,
+        level: usize,
+        out: &mut [u8],
+    ) -> Result<(), BatchError> {
         let expected = self.fixed_len(column, level)?;
         let (field, array, scalar) = self.scalar(column, level)?;
         if out.len() != expected {
-            return Err(Refusal::Argument(format!(
+            return Err(BatchError::Argument(format!(
                 "values_len is {}, but level {level} of the column {:?} needs {expected}",
                 out.len(),
                 field.name
@@ -311,7 +318,7 @@ impl Batch {
             .and_then(|buffer| buffer.get(from..from.saturating_add(expected)));
         match values {
             Some(values) => out.copy_from_slice(values),
-            None => return Err(Refusal::Type("the column has too few values".to_owned())),
+            None => return Err(BatchError::Type("the column has too few values".to_owned())),
         }
         Ok(())
     }
@@ -319,8 +326,8 @@ impl Batch {
     /// The text or bytes of the innermost level.
     ///
     /// # Errors
-    /// As [`Batch::cells`]; [`Refusal::Type`] for any other type.
-    pub fn varlen(&self, column: usize, level: usize) -> Result<Varlen, Refusal> {
+    /// As [`Batch::cells`]; [`BatchError::Type`] for any other type.
+    pub fn varlen(&self, column: usize, level: usize) -> Result<Varlen, BatchError> {
         let (field, array, scalar) = self.scalar(column, level)?;
         match scalar {
             ScalarType::String => {
@@ -337,7 +344,7 @@ impl Batch {
                     data: array.values().clone(),
                 })
             }
-            _ => Err(Refusal::Type(format!(
+            _ => Err(BatchError::Type(format!(
                 "the column {:?} holds values of a fixed width; use the fixed accessor",
                 field.name
             ))),

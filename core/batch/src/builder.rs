@@ -15,7 +15,7 @@ use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, RowSchema, ScalarType};
 
 use crate::fields::{arrow_fields, item, length, levels, type_name, width, UTC};
-use crate::{Batch, Refusal};
+use crate::{Batch, BatchError};
 
 /// The limit that the IPC reader enforces.
 const MAX_ROWS: usize = u32::MAX as usize;
@@ -47,14 +47,14 @@ pub struct Builder {
     columns: Vec<Column>,
 }
 
-fn argument_error<T>(reason: String) -> Result<T, Refusal> {
-    Err(Refusal::Argument(reason))
+fn argument_error<T>(reason: String) -> Result<T, BatchError> {
+    Err(BatchError::Argument(reason))
 }
 
 impl Builder {
     /// # Errors
-    /// [`Refusal::Argument`] for too many rows, or a type that Arrow cannot represent.
-    pub fn new(schema: Arc<RowSchema>, rows: usize) -> Result<Self, Refusal> {
+    /// [`BatchError::Argument`] for too many rows, or a type that Arrow cannot represent.
+    pub fn new(schema: Arc<RowSchema>, rows: usize) -> Result<Self, BatchError> {
         if rows > MAX_ROWS {
             return argument_error(format!("{rows} rows are more than a batch can have"));
         }
@@ -79,41 +79,41 @@ impl Builder {
     ///
     /// # Errors
     /// The column or level does not exist, or its type has no fixed width.
-    pub fn width(&self, column: usize, level: usize) -> Result<usize, Refusal> {
+    pub fn width(&self, column: usize, level: usize) -> Result<usize, BatchError> {
         let (field, scalar) = self.scalar(column, level)?;
         width(scalar).ok_or_else(|| {
-            Refusal::Type(format!(
+            BatchError::Type(format!(
                 "the column {:?} holds values of varying length; use the matching setter",
                 field.name
             ))
         })
     }
 
-    fn field(&self, column: usize) -> Result<&RowField, Refusal> {
+    fn field(&self, column: usize) -> Result<&RowField, BatchError> {
         self.schema.fields.get(column).ok_or_else(|| {
             let count = self.schema.fields.len();
-            Refusal::Argument(format!(
+            BatchError::Argument(format!(
                 "there is no column {column}: the schema has {count}"
             ))
         })
     }
 
-    fn level(&self, column: usize, level: usize) -> Result<(&RowField, &FieldType), Refusal> {
+    fn level(&self, column: usize, level: usize) -> Result<(&RowField, &FieldType), BatchError> {
         let field = self.field(column)?;
         let actual = levels(&field.field_type).nth(level);
         actual.map(|actual| (field, actual)).ok_or_else(|| {
             let (name, count) = (&field.name, levels(&field.field_type).count());
-            Refusal::Argument(format!(
+            BatchError::Argument(format!(
                 "there is no level {level}: the column {name:?} has {count}"
             ))
         })
     }
 
-    fn scalar(&self, column: usize, level: usize) -> Result<(&RowField, ScalarType), Refusal> {
+    fn scalar(&self, column: usize, level: usize) -> Result<(&RowField, ScalarType), BatchError> {
         let (field, actual) = self.level(column, level)?;
         match &actual.shape {
             FieldTypeShape::ScalarFieldType(scalar) => Ok((field, scalar.scalar)),
-            _ => Err(Refusal::Type(format!(
+            _ => Err(BatchError::Type(format!(
                 "level {level} of the column {:?} is {}: set the values at its innermost level",
                 field.name,
                 type_name(actual)
@@ -143,7 +143,7 @@ impl Builder {
         label: &str,
         actual: usize,
         expected_len: impl Fn(usize) -> Option<usize>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), BatchError> {
         match self.fixed_count(field, level).map(expected_len) {
             Some(Some(expected)) if expected != actual => argument_error(format!(
                 "{label} is {actual}, but level {level} of the column {:?} needs {expected}",
@@ -170,8 +170,8 @@ impl Builder {
     /// Sets row validity, with one byte per row: 1 for a value, 2 for null.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] if the buffer's length or content is invalid.
-    pub fn states(&mut self, column: usize, states: &[u8]) -> Result<(), Refusal> {
+    /// [`BatchError::Argument`] if the buffer's length or content is invalid.
+    pub fn states(&mut self, column: usize, states: &[u8]) -> Result<(), BatchError> {
         let field = self.field(column)?;
         let name = &field.name;
         if states.len() != self.rows {
@@ -208,16 +208,16 @@ impl Builder {
     /// Sets a list level's `len + 1` offsets, starting at 0.
     ///
     /// # Errors
-    /// As [`Builder::states`]; [`Refusal::Type`] unless the level is a variable-length list.
+    /// As [`Builder::states`]; [`BatchError::Type`] unless the level is a variable-length list.
     pub fn offsets(
         &mut self,
         column: usize,
         level: usize,
         offsets: impl ExactSizeIterator<Item = u64>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), BatchError> {
         let (field, actual) = self.level(column, level)?;
         if !matches!(actual.shape, FieldTypeShape::ListFieldType(_)) {
-            return Err(Refusal::Type(format!(
+            return Err(BatchError::Type(format!(
                 "level {level} of the column {:?} is {}, which takes no offsets",
                 field.name,
                 type_name(actual)
@@ -234,8 +234,8 @@ impl Builder {
     /// Sets the values of the innermost level, each in its type's width and in native order.
     ///
     /// # Errors
-    /// As [`Builder::states`]; [`Refusal::Type`] for lists, text and bytes.
-    pub fn fixed(&mut self, column: usize, level: usize, values: &[u8]) -> Result<(), Refusal> {
+    /// As [`Builder::states`]; [`BatchError::Type`] for lists, text and bytes.
+    pub fn fixed(&mut self, column: usize, level: usize, values: &[u8]) -> Result<(), BatchError> {
         let width = self.width(column, level)?;
         let (field, scalar) = self.scalar(column, level)?;
         self.check_buffer_len(field, level, "values_len", values.len(), |cells| {
@@ -267,18 +267,18 @@ impl Builder {
     /// Sets the offsets and data of a string or bytes level.
     ///
     /// # Errors
-    /// As [`Builder::states`]; [`Refusal::Type`] for any other type.
+    /// As [`Builder::states`]; [`BatchError::Type`] for any other type.
     pub fn varlen(
         &mut self,
         column: usize,
         level: usize,
         offsets: impl ExactSizeIterator<Item = u64>,
         data: &[u8],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), BatchError> {
         let (field, scalar) = self.scalar(column, level)?;
         let name = &field.name;
         if width(scalar).is_some() {
-            return Err(Refusal::Type(format!(
+            return Err(BatchError::Type(format!(
                 "the column {name:?} holds values of a fixed width; use the matching setter"
             )));
         }
@@ -322,8 +322,8 @@ impl Builder {
     /// Builds the batch and resets the builder.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] if a buffer is missing or has the wrong length.
-    pub fn finish(&mut self) -> Result<Batch, Refusal> {
+    /// [`BatchError::Argument`] if a buffer is missing or has the wrong length.
+    pub fn finish(&mut self) -> Result<Batch, BatchError> {
         let mut columns = Vec::with_capacity(self.columns.len());
         for (field, column) in self.schema.fields.iter().zip(&self.columns) {
             let mut levels = column.levels.iter();
@@ -334,7 +334,7 @@ impl Builder {
                 &mut levels,
             );
             columns.push(array.map_err(|reason| {
-                Refusal::Argument(format!("the column {:?}: {}", field.name, reason.message()))
+                BatchError::Argument(format!("the column {:?}: {}", field.name, reason.message()))
             })?);
         }
         self.columns = Self::blank(&self.schema);
@@ -346,7 +346,7 @@ impl Builder {
 fn narrow_offsets(
     name: &str,
     offsets: impl ExactSizeIterator<Item = u64>,
-) -> Result<ScalarBuffer<i32>, Refusal> {
+) -> Result<ScalarBuffer<i32>, BatchError> {
     let mut ends = Vec::with_capacity(offsets.len());
     let mut last = 0;
     for (index, offset) in offsets.enumerate() {
@@ -383,7 +383,7 @@ fn build<'a>(
     cells: usize,
     nulls: Option<NullBuffer>,
     levels: &mut impl Iterator<Item = &'a Level>,
-) -> Result<ArrayRef, Refusal> {
+) -> Result<ArrayRef, BatchError> {
     let level = levels.next().unwrap_or(&Level::Unset);
     let scalar = match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => scalar.scalar,
@@ -456,11 +456,11 @@ fn build<'a>(
     })
 }
 
-fn no_values<T>(cells: usize) -> Result<T, Refusal> {
+fn no_values<T>(cells: usize) -> Result<T, BatchError> {
     argument_error(format!("no values are set, but it has {cells} cells"))
 }
 
-fn check_len(label: &str, actual: usize, expected: Option<usize>) -> Result<(), Refusal> {
+fn check_len(label: &str, actual: usize, expected: Option<usize>) -> Result<(), BatchError> {
     match expected {
         Some(expected) if expected == actual => Ok(()),
         Some(expected) => {
@@ -474,7 +474,7 @@ fn check_offsets(
     label: &str,
     offsets: ScalarBuffer<i32>,
     expected: Option<usize>,
-) -> Result<ScalarBuffer<i32>, Refusal> {
+) -> Result<ScalarBuffer<i32>, BatchError> {
     check_len(label, offsets.len(), expected)?;
     Ok(offsets)
 }
@@ -483,7 +483,7 @@ fn primitive<T: ArrowPrimitiveType>(
     level: &Level,
     cells: usize,
     nulls: Option<NullBuffer>,
-) -> Result<PrimitiveArray<T>, Refusal> {
+) -> Result<PrimitiveArray<T>, BatchError> {
     let Level::Fixed(values) = level else {
         return no_values(cells);
     };
@@ -493,7 +493,7 @@ fn primitive<T: ArrowPrimitiveType>(
     PrimitiveArray::try_new(values, nulls).map_err(|error| arrow_error(&error))
 }
 
-fn varlen_buffers(level: &Level, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), Refusal> {
+fn varlen_buffers(level: &Level, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), BatchError> {
     let Level::Varlen(offsets, data) = level else {
         return no_values(cells);
     };
@@ -501,6 +501,6 @@ fn varlen_buffers(level: &Level, cells: usize) -> Result<(OffsetBuffer<i32>, Buf
     Ok((OffsetBuffer::new(offsets), data.clone()))
 }
 
-fn arrow_error(error: &arrow_schema::ArrowError) -> Refusal {
-    Refusal::Argument(error.to_string())
+fn arrow_error(error: &arrow_schema::ArrowError) -> BatchError {
+    BatchError::Argument(error.to_string())
 }

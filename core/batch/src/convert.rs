@@ -22,7 +22,7 @@ pub use infer::InferredColumn;
 pub use options::Options;
 pub use text::{infer_text, read_text, Consumed};
 
-use crate::Refusal;
+use crate::BatchError;
 
 /// Why data was refused, and where.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,8 +67,8 @@ impl DataError {
     }
 }
 
-impl From<Refusal> for DataError {
-    fn from(refusal: Refusal) -> Self {
+impl From<BatchError> for DataError {
+    fn from(refusal: BatchError) -> Self {
         Self::new(refusal.message())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 
-use crate::Refusal;
+use crate::BatchError;
 
 /// The time zone of every timestamp.
 pub(crate) const UTC: &str = "+00:00";
@@ -57,7 +57,7 @@ pub(crate) fn type_name(field_type: &FieldType) -> String {
 ///
 /// # Errors
 /// A fixed list that is too long for Arrow.
-pub(crate) fn data_type(field_type: &FieldType) -> Result<DataType, Refusal> {
+pub(crate) fn data_type(field_type: &FieldType) -> Result<DataType, BatchError> {
     Ok(match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => match scalar.scalar {
             ScalarType::U8 => DataType::UInt8,
@@ -87,7 +87,7 @@ pub(crate) fn data_type(field_type: &FieldType) -> Result<DataType, Refusal> {
 ///
 /// # Errors
 /// As [`data_type`].
-pub(crate) fn item(element: &FieldType) -> Result<FieldRef, Refusal> {
+pub(crate) fn item(element: &FieldType) -> Result<FieldRef, BatchError> {
     Ok(Arc::new(Field::new("item", data_type(element)?, false)))
 }
 
@@ -95,9 +95,9 @@ pub(crate) fn item(element: &FieldType) -> Result<FieldRef, Refusal> {
 ///
 /// # Errors
 /// As [`data_type`].
-pub(crate) fn length(length: u32) -> Result<i32, Refusal> {
+pub(crate) fn length(length: u32) -> Result<i32, BatchError> {
     i32::try_from(length).map_err(|_| {
-        Refusal::Argument(format!(
+        BatchError::Argument(format!(
             "a fixed list of {length} elements does not fit Arrow"
         ))
     })
@@ -107,7 +107,7 @@ pub(crate) fn length(length: u32) -> Result<i32, Refusal> {
 ///
 /// # Errors
 /// As [`data_type`].
-pub(crate) fn arrow_fields(fields: &[RowField]) -> Result<Fields, Refusal> {
+pub(crate) fn arrow_fields(fields: &[RowField]) -> Result<Fields, BatchError> {
     fields
         .iter()
         .map(|field| {

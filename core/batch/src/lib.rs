@@ -31,7 +31,7 @@ pub use packed::RowFormat;
 
 /// An error from building, reading or encoding a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum BatchError {
     /// An argument is invalid.
     Argument(String),
     /// The operation does not apply to the column's type.
@@ -40,7 +40,7 @@ pub enum Refusal {
     Stream(String),
 }
 
-impl Refusal {
+impl BatchError {
     pub fn message(&self) -> &str {
         match self {
             Self::Argument(message) | Self::Type(message) | Self::Stream(message) => message,
@@ -48,10 +48,10 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for BatchError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(self.message())
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for BatchError {}

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nervix_wire::types::{FieldType, FieldTypeShape, RowSchema, ScalarType};
 
 use crate::fields::{levels, width};
-use crate::{Batch, Builder, Refusal};
+use crate::{Batch, BatchError, Builder};
 
 /// A nesting level has up to three buffers, each padded to 64 bytes, and one extra offset.
 const LEVEL_OVERHEAD_BYTES: usize = 3 * 64 + OFFSET_BYTES;
@@ -72,8 +72,8 @@ pub struct RowFormat {
 
 impl RowFormat {
     /// # Errors
-    /// [`Refusal::Argument`] for a type that Arrow cannot represent.
-    pub fn new(schema: Arc<RowSchema>) -> Result<Self, Refusal> {
+    /// [`BatchError::Argument`] for a type that Arrow cannot represent.
+    pub fn new(schema: Arc<RowSchema>) -> Result<Self, BatchError> {
         let fields = schema.fields.iter().map(|field| Field {
             nullable: field.nullable,
             levels: levels(&field.field_type).map(Level::of).collect(),
@@ -111,9 +111,9 @@ impl RowFormat {
     /// Builds a batch from `count` concatenated rows that have passed [`RowFormat::check`].
     ///
     /// # Errors
-    /// [`Refusal::Argument`] if they have not.
-    pub fn join(&self, mut rows: &[u8], count: usize) -> Result<Batch, Refusal> {
-        let malformed = || Refusal::Argument("the packed rows are malformed".to_owned());
+    /// [`BatchError::Argument`] if they have not.
+    pub fn join(&self, mut rows: &[u8], count: usize) -> Result<Batch, BatchError> {
+        let malformed = || BatchError::Argument("the packed rows are malformed".to_owned());
         let blank = Cells {
             offsets: vec![0],
             data: Vec::new(),

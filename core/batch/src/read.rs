@@ -25,17 +25,17 @@ use bytes::Bytes;
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 
 use crate::fields::{item, length, type_name, UTC};
-use crate::Refusal;
+use crate::BatchError;
 
-fn refuse<T>(reason: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal::Stream(reason.into()))
+fn refuse<T>(reason: impl Into<String>) -> Result<T, BatchError> {
+    Err(BatchError::Stream(reason.into()))
 }
 
 /// The columns of a stream that has exactly these fields, and its number of rows.
 pub(crate) fn columns(
     fields: &[RowField],
     stream: &Bytes,
-) -> Result<(Vec<ArrayRef>, usize), Refusal> {
+) -> Result<(Vec<ArrayRef>, usize), BatchError> {
     let (schema, rest) = message(stream)?;
     let Some(schema) = schema else {
         return refuse("the stream ends before its schema");
@@ -71,9 +71,9 @@ pub(crate) fn columns(
 }
 
 /// Splits off a message's metadata into an aligned buffer. Returns `None` at the end marker.
-fn message(stream: &[u8]) -> Result<(Option<Buffer>, &[u8]), Refusal> {
+fn message(stream: &[u8]) -> Result<(Option<Buffer>, &[u8]), BatchError> {
     let truncated =
-        || Refusal::Stream("the stream ends before its end-of-stream marker".to_owned());
+        || BatchError::Stream("the stream ends before its end-of-stream marker".to_owned());
     let (marker, rest) = stream.split_first_chunk::<4>().ok_or_else(truncated)?;
     if *marker != [0xff; 4] {
         return refuse("a message does not begin with the continuation marker");
@@ -89,7 +89,7 @@ fn message(stream: &[u8]) -> Result<(Option<Buffer>, &[u8]), Refusal> {
     Ok((Some(Buffer::from(metadata)), rest))
 }
 
-fn root(metadata: &Buffer) -> Result<Message<'_>, Refusal> {
+fn root(metadata: &Buffer) -> Result<Message<'_>, BatchError> {
     let Ok(message) = root_as_message(metadata) else {
         return refuse("the metadata of a message is malformed");
     };
@@ -105,7 +105,7 @@ fn root(metadata: &Buffer) -> Result<Message<'_>, Refusal> {
     Ok(message)
 }
 
-fn check_schema(fields: &[RowField], schema: &IpcSchema<'_>) -> Result<(), Refusal> {
+fn check_schema(fields: &[RowField], schema: &IpcSchema<'_>) -> Result<(), BatchError> {
     if schema.endianness() != Endianness::Little {
         return refuse("the stream is not little-endian");
     }
@@ -122,7 +122,7 @@ fn check_schema(fields: &[RowField], schema: &IpcSchema<'_>) -> Result<(), Refus
     for (expected, actual) in fields.iter().zip(actual) {
         let name = &expected.name;
         check_field(name, expected.nullable, &expected.field_type, &actual)
-            .map_err(|reason| Refusal::Stream(format!("the field {name:?}: {reason}")))?;
+            .map_err(|reason| BatchError::Stream(format!("the field {name:?}: {reason}")))?;
     }
     Ok(())
 }
@@ -202,7 +202,7 @@ fn read(
     fields: &[RowField],
     batch: &IpcBatch<'_>,
     body: Buffer,
-) -> Result<(Vec<ArrayRef>, usize), Refusal> {
+) -> Result<(Vec<ArrayRef>, usize), BatchError> {
     if batch.compression().is_some() {
         return refuse("the record batch is compressed");
     }
@@ -227,7 +227,7 @@ fn read(
                 false => refuse("it has a different number of rows than the batch"),
             })
             .map_err(|reason| {
-                Refusal::Stream(format!("the column {:?}: {}", field.name, reason.message()))
+                BatchError::Stream(format!("the column {:?}: {}", field.name, reason.message()))
             })?;
         columns.push(column);
     }
@@ -237,7 +237,7 @@ fn read(
     Ok((columns, rows))
 }
 
-fn count(length: i64) -> Result<usize, Refusal> {
+fn count(length: i64) -> Result<usize, BatchError> {
     match u32::try_from(length).map(usize::try_from) {
         Ok(Ok(length)) => Ok(length),
         _ => refuse("a number of rows or elements is out of range"),
@@ -301,11 +301,11 @@ impl Parent<'_> {
 
 /// The range of cell `index`. The offsets must already be validated.
 fn bounds(offsets: &[i32], index: usize) -> std::ops::Range<usize> {
-    let at = |index: usize| {
+    let read_offset = |index: usize| {
         let offset = offsets.get(index).copied().unwrap_or(0);
         usize::try_from(offset).unwrap_or(0)
     };
-    at(index)..at(index.saturating_add(1))
+    read_offset(index)..read_offset(index.saturating_add(1))
 }
 
 /// Reads columns off a record batch, in the order of its fields.
@@ -320,7 +320,7 @@ where
     N: Iterator<Item = &'a FieldNode>,
     B: Iterator<Item = &'a IpcBuffer>,
 {
-    fn buffer(&mut self) -> Result<Buffer, Refusal> {
+    fn buffer(&mut self) -> Result<Buffer, BatchError> {
         let Some(buffer) = self.buffers.next() else {
             return refuse("a buffer is missing");
         };
@@ -340,7 +340,7 @@ where
     }
 
     /// The next buffer as `count` values.
-    fn values<T: ArrowNativeType>(&mut self, count: usize) -> Result<ScalarBuffer<T>, Refusal> {
+    fn values<T: ArrowNativeType>(&mut self, count: usize) -> Result<ScalarBuffer<T>, BatchError> {
         let buffer = self.buffer()?;
         let length = count.checked_mul(std::mem::size_of::<T>());
         let Some(length) = length.filter(|length| *length <= buffer.len()) else {
@@ -354,7 +354,7 @@ where
         Ok(ScalarBuffer::new(buffer, 0, count))
     }
 
-    fn bits(buffer: Buffer, count: usize) -> Result<BooleanBuffer, Refusal> {
+    fn bits(buffer: Buffer, count: usize) -> Result<BooleanBuffer, BatchError> {
         if buffer.len() < count.div_ceil(8) {
             return refuse("a buffer is too short for its values");
         }
@@ -362,7 +362,7 @@ where
     }
 
     /// Reads and validates the offsets of `count` cells. Also returns the last offset.
-    fn offsets(&mut self, count: usize) -> Result<(OffsetBuffer<i32>, usize), Refusal> {
+    fn offsets(&mut self, count: usize) -> Result<(OffsetBuffer<i32>, usize), BatchError> {
         if count == 0 {
             // Writers may omit the single offset of an empty array.
             self.buffer()?;
@@ -393,7 +393,7 @@ where
         cells: usize,
         nullable: bool,
         parent: Option<&Parent<'_>>,
-    ) -> Result<Option<NullBuffer>, Refusal> {
+    ) -> Result<Option<NullBuffer>, BatchError> {
         let buffer = self.buffer()?;
         let declared = count(node.null_count())?;
         let nulls = match buffer.is_empty() {
@@ -433,7 +433,7 @@ where
         &mut self,
         cells: usize,
         nulls: Option<NullBuffer>,
-    ) -> Result<PrimitiveArray<T>, Refusal> {
+    ) -> Result<PrimitiveArray<T>, BatchError> {
         PrimitiveArray::try_new(self.values(cells)?, nulls).map_err(|error| arrow_error(&error))
     }
 
@@ -442,7 +442,7 @@ where
         field_type: &FieldType,
         nullable: bool,
         parent: Option<&Parent<'_>>,
-    ) -> Result<ArrayRef, Refusal> {
+    ) -> Result<ArrayRef, BatchError> {
         let Some(node) = self.nodes.next() else {
             return refuse("a column or a level of it is missing");
         };
@@ -518,7 +518,7 @@ where
         })
     }
 
-    fn varlen_buffers(&mut self, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), Refusal> {
+    fn varlen_buffers(&mut self, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), BatchError> {
         let (offsets, last) = self.offsets(cells)?;
         let data = self.buffer()?;
         if last > data.len() {
@@ -534,7 +534,7 @@ fn text(
     data: Buffer,
     nulls: Option<NullBuffer>,
     parent: Option<&Parent<'_>>,
-) -> Result<StringArray, Refusal> {
+) -> Result<StringArray, BatchError> {
     if let Ok(array) = StringArray::try_new(offsets.clone(), data.clone(), nulls.clone()) {
         return Ok(array);
     }
@@ -562,6 +562,6 @@ fn text(
         .map_err(|error| arrow_error(&error))
 }
 
-fn arrow_error(error: &arrow_schema::ArrowError) -> Refusal {
-    Refusal::Stream(error.to_string())
+fn arrow_error(error: &arrow_schema::ArrowError) -> BatchError {
+    BatchError::Stream(error.to_string())
 }

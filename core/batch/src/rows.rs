@@ -17,7 +17,7 @@ use nervix_wire::types::{FieldType, FieldTypeShape, RowField, RowSchema, ScalarT
 use nervix_wire::{Cells, CheckedRows, Part};
 
 use crate::fields::{data_type, item, length, UTC};
-use crate::{Batch, Refusal};
+use crate::{Batch, BatchError};
 
 /// Limits the placeholders in all columns together: a null fixed-size list is tiny in a frame, but
 /// fully allocated in Arrow.
@@ -27,10 +27,10 @@ impl Batch {
     /// A batch without rows.
     ///
     /// # Errors
-    /// [`Refusal::Type`] for a field that Arrow cannot represent.
-    pub fn empty(schema: Arc<RowSchema>) -> Result<Self, Refusal> {
+    /// [`BatchError::Type`] for a field that Arrow cannot represent.
+    pub fn empty(schema: Arc<RowSchema>) -> Result<Self, BatchError> {
         let column = |field: &RowField| Ok(new_empty_array(&data_type(&field.field_type)?));
-        let columns: Result<_, Refusal> = schema.fields.iter().map(column).collect();
+        let columns: Result<_, BatchError> = schema.fields.iter().map(column).collect();
         let columns = columns?;
         Ok(Self::new_redacted(schema, 0, columns))
     }
@@ -38,8 +38,8 @@ impl Batch {
     /// Converts an event's rows, or its branch key as one row. Sensitive columns are redacted.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] if there is no key; [`Refusal::Type`] if the rows are too large.
-    pub fn from_rows(rows: &CheckedRows, part: Part) -> Result<Self, Refusal> {
+    /// [`BatchError::Argument`] if there is no key; [`BatchError::Type`] if the rows are too large.
+    pub fn from_rows(rows: &CheckedRows, part: Part) -> Result<Self, BatchError> {
         match (part, &rows.schema().branch) {
             (Part::Rows, _) => Self::from_events(&[rows]),
             (Part::BranchKey, Some(branch)) if rows.has_key() => {
@@ -50,7 +50,7 @@ impl Batch {
                 };
                 Self::gather(Arc::new(schema), 1, &[rows], part)
             }
-            _ => Err(Refusal::Argument(
+            _ => Err(BatchError::Argument(
                 "the event has no branch key: its relay is not branched".to_owned(),
             )),
         }
@@ -60,10 +60,10 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Batch::from_rows`]. Also fails if `events` is empty.
-    pub fn from_events(events: &[&CheckedRows]) -> Result<Self, Refusal> {
+    pub fn from_events(events: &[&CheckedRows]) -> Result<Self, BatchError> {
         let first = events
             .first()
-            .ok_or_else(|| Refusal::Argument("there is no event".to_owned()))?;
+            .ok_or_else(|| BatchError::Argument("there is no event".to_owned()))?;
         let count = events.iter().map(|rows| rows.row_count()).sum();
         Self::gather(Arc::clone(first.schema()), count, events, Part::Rows)
     }
@@ -73,13 +73,13 @@ impl Batch {
         count: usize,
         events: &[&CheckedRows],
         part: Part,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, BatchError> {
         let mut padding = 0;
         let column = |(index, field): (usize, &RowField)| {
             let cells = events.iter().filter_map(|rows| rows.cells(part, index));
             let result = column_array(field, &cells.collect::<Vec<_>>(), count, &mut padding);
             result.map_err(|reason| {
-                Refusal::Type(format!("the column {:?}: {}", field.name, reason.message()))
+                BatchError::Type(format!("the column {:?}: {}", field.name, reason.message()))
             })
         };
         let columns: Result<Vec<_>, _> = schema.fields.iter().enumerate().map(column).collect();
@@ -88,8 +88,8 @@ impl Batch {
     }
 }
 
-fn arrow_error(error: &ArrowError) -> Refusal {
-    Refusal::Type(format!("it does not fit Arrow: {error}"))
+fn arrow_error(error: &ArrowError) -> BatchError {
+    BatchError::Type(format!("it does not fit Arrow: {error}"))
 }
 
 /// Converts the cells of a column, and adds the elements of its null lists to `padding`.
@@ -98,7 +98,7 @@ fn column_array(
     parts: &[Cells<'_>],
     count: usize,
     padding: &mut usize,
-) -> Result<ArrayRef, Refusal> {
+) -> Result<ArrayRef, BatchError> {
     let kind = data_type(&field.field_type)?;
     if matches!(kind, DataType::FixedSizeList(..)) {
         let present = parts.iter().flat_map(Cells::present).filter(|valid| *valid);
@@ -110,7 +110,7 @@ fn column_array(
         *padding = padding.saturating_add(nulls.saturating_mul(fixed_elements(&kind)));
     }
     if *padding > MAX_PADDING_ELEMENTS {
-        return Err(Refusal::Type(format!(
+        return Err(BatchError::Type(format!(
             "null lists would take more than {MAX_PADDING_ELEMENTS} elements"
         )));
     }
@@ -132,7 +132,11 @@ fn fixed_elements(kind: &DataType) -> usize {
 }
 
 /// Concatenates cells of one type. List elements are never null.
-fn array(field_type: &FieldType, parts: &[Cells<'_>], nullable: bool) -> Result<ArrayRef, Refusal> {
+fn array(
+    field_type: &FieldType,
+    parts: &[Cells<'_>],
+    nullable: bool,
+) -> Result<ArrayRef, BatchError> {
     let count = parts.iter().map(Cells::len).sum();
     let present = || parts.iter().flat_map(Cells::present);
     let nulls =
@@ -193,7 +197,7 @@ fn array(field_type: &FieldType, parts: &[Cells<'_>], nullable: bool) -> Result<
 fn varlen_array<T: ByteArrayType<Offset = i32>>(
     parts: &[Cells<'_>],
     nulls: Option<NullBuffer>,
-) -> Result<GenericByteArray<T>, Refusal> {
+) -> Result<GenericByteArray<T>, BatchError> {
     let count = parts.iter().map(Cells::len).sum();
     let ends = end_offsets(count, parts.iter().flat_map(Cells::lengths))?;
     let mut data = Vec::with_capacity(usize::try_from(ends.last()).unwrap_or(0));
@@ -208,14 +212,14 @@ fn varlen_array<T: ByteArrayType<Offset = i32>>(
 fn end_offsets(
     count: usize,
     lengths: impl Iterator<Item = usize>,
-) -> Result<OffsetBuffer<i32>, Refusal> {
+) -> Result<OffsetBuffer<i32>, BatchError> {
     let mut ends = Vec::with_capacity(count.saturating_add(1));
     ends.push(0);
     let mut end = 0_usize;
     for length in lengths {
         end = end.saturating_add(length);
         let end = i32::try_from(end);
-        ends.push(end.map_err(|_| Refusal::Type("it is too long for Arrow".to_owned()))?);
+        ends.push(end.map_err(|_| BatchError::Type("it is too long for Arrow".to_owned()))?);
     }
     Ok(OffsetBuffer::new(ScalarBuffer::from(ends)))
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use flatbuffers::FlatBufferBuilder;
 use nervix_wire::buffers;
 
-use crate::Refusal;
+use crate::BatchError;
 
 /// The marker that precedes every message.
 const CONTINUATION: [u8; 4] = [0xff; 4];
@@ -27,12 +27,12 @@ pub(crate) fn stream(
     fields: &Fields,
     rows: usize,
     columns: &[ArrayData],
-) -> Result<Bytes, Refusal> {
+) -> Result<Bytes, BatchError> {
     let mut encoder = BatchEncoder::default();
     for (field, column) in fields.iter().zip(columns) {
         let result = encoder.push_array(column);
         result.map_err(|reason| {
-            Refusal::Argument(format!("the column {:?}: {reason}", field.name()))
+            BatchError::Argument(format!("the column {:?}: {reason}", field.name()))
         })?;
     }
     let schema = schema_message(fields);
@@ -56,7 +56,7 @@ pub(crate) fn stream(
 }
 
 /// Writes a message's prefix and metadata, padded to the alignment.
-fn put_metadata(out: &mut Vec<u8>, metadata: &[u8]) -> Result<(), Refusal> {
+fn put_metadata(out: &mut Vec<u8>, metadata: &[u8]) -> Result<(), BatchError> {
     let begin = out.len().saturating_add(8);
     let end = begin
         .saturating_add(metadata.len())
@@ -69,8 +69,8 @@ fn put_metadata(out: &mut Vec<u8>, metadata: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn too_long() -> Refusal {
-    Refusal::Argument("the batch is too large for an Arrow IPC stream".to_owned())
+fn too_long() -> BatchError {
+    BatchError::Argument("the batch is too large for an Arrow IPC stream".to_owned())
 }
 
 fn schema_message(fields: &Fields) -> Vec<u8> {
@@ -97,7 +97,7 @@ struct BatchEncoder {
 }
 
 impl BatchEncoder {
-    fn message(&self, rows: usize) -> Result<Vec<u8>, Refusal> {
+    fn message(&self, rows: usize) -> Result<Vec<u8>, BatchError> {
         let mut builder = FlatBufferBuilder::new();
         let nodes = builder.create_vector(&self.nodes);
         let spans = builder.create_vector(&self.spans);

@@ -223,11 +223,11 @@ pub(crate) struct Registration<'a> {
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut waiters = lock(&self.cancel.shared.waiters);
-        if let Some(at) = waiters
+        if let Some(index) = waiters
             .iter()
             .position(|waiter| Arc::ptr_eq(waiter, &self.waiter))
         {
-            waiters.swap_remove(at);
+            waiters.swap_remove(index);
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use nervix_batch::{difference, levels, Batch, Refusal};
+use nervix_batch::{difference, levels, Batch, BatchError};
 use nervix_engine::{
     Call, CallResult, Contract, Decision, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
     OpenRequest, ReopenReason, Role, Settlement, SubmissionOutcome,
@@ -44,11 +44,11 @@ fn invalid(reason: impl Into<String>) -> Error {
 }
 
 /// Converts the error of a batch to that of a call.
-pub fn batch_error(refusal: Refusal) -> Error {
+pub fn batch_error(refusal: BatchError) -> Error {
     match refusal {
-        Refusal::Argument(reason) => Error::new(ErrorKind::InvalidArgument, reason),
-        Refusal::Type(reason) => Error::new(ErrorKind::Type, reason),
-        Refusal::Stream(reason) => Error::new(ErrorKind::Protocol, reason),
+        BatchError::Argument(reason) => Error::new(ErrorKind::InvalidArgument, reason),
+        BatchError::Type(reason) => Error::new(ErrorKind::Type, reason),
+        BatchError::Stream(reason) => Error::new(ErrorKind::Protocol, reason),
     }
 }
 

@@ -198,7 +198,7 @@ mod tests {
         ) {
             let frames: Vec<Vec<u8>> = (1..)
                 .zip(&sizes)
-                .map(|(seed, size)| (0..*size).map(|at| (at * seed) as u8).collect())
+                .map(|(seed, size)| (0..*size).map(|index| (index * seed) as u8).collect())
                 .collect();
             let mut bytes = Bytes::from(wire(&frames));
             let mut assembler = Assembler::default();

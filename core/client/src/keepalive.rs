@@ -30,14 +30,14 @@ impl Default for Keepalive {
 }
 
 /// Drives an HTTP/2 connection and yields the reason why it ended, on every poll from then on.
-pub(crate) type Connection = Pin<Box<dyn Future<Output = String> + Send>>;
+pub(crate) type ConnectionFuture = Pin<Box<dyn Future<Output = String> + Send>>;
 
 impl Keepalive {
     pub(crate) fn supervise(
         self,
         mut connection: h2::client::Connection<Box<dyn Stream>, Message>,
         reads: ReadCounter,
-    ) -> Connection {
+    ) -> ConnectionFuture {
         let pings = connection.ping_pong();
         let mut ping_timeout = Box::pin(async move {
             if self.wait_for_ping_timeout(pings, reads).await.is_none() {

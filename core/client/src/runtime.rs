@@ -19,13 +19,13 @@ const WORKERS: usize = 2;
 
 /// A linked list of workers by generation. A process writes only to its own slot, so a child never
 /// depends on a half-written one.
-struct Slot {
+struct Generation {
     workers: OnceLock<Vec<Handle>>,
     starting: Mutex<()>,
-    next: OnceLock<Box<Slot>>,
+    next: OnceLock<Box<Generation>>,
 }
 
-impl Slot {
+impl Generation {
     const fn new() -> Self {
         Self {
             workers: OnceLock::new(),
@@ -35,7 +35,7 @@ impl Slot {
     }
 }
 
-static FIRST: Slot = Slot::new();
+static FIRST: Generation = Generation::new();
 
 /// Sessions are assigned to workers round-robin.
 static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
@@ -44,7 +44,7 @@ static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
 pub(crate) fn handle() -> Result<&'static Handle, String> {
     let mut slot = &FIRST;
     for _ in 0..fork::generation() {
-        slot = slot.next.get_or_init(|| Box::new(Slot::new()));
+        slot = slot.next.get_or_init(|| Box::new(Generation::new()));
     }
     let spawn_error = |error| format!("the threads of the client could not be started: {error}");
     let _starting = lock(&slot.starting);

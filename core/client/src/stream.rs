@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::timeout;
 
 use crate::framing::{Assembler, Message};
-use crate::keepalive::{Connection, Keepalive};
+use crate::keepalive::{ConnectionFuture, Keepalive};
 use crate::tls::CaCertificates;
 use crate::transport;
 
@@ -102,7 +102,7 @@ pub(crate) async fn run(
 
 /// A started gRPC call and its dedicated connection.
 pub(crate) struct OpenCall {
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionFuture,
     pub(crate) sending: SendStream<Message>,
     pub(crate) response: ResponseFuture,
     /// Keeps the connection open.
@@ -195,7 +195,7 @@ fn request(
 }
 
 struct ExchangeTask<F> {
-    connection: Connection,
+    connection: ConnectionFuture,
     sending: SendStream<Message>,
     reader: ResponseReader,
     _requests: SendRequest<Message>,

@@ -27,8 +27,7 @@ pub(crate) enum PendingRequest {
     Domains(ExecutionId),
     Subscribe(ExecutionId),
     Unsubscribe(ExecutionId, SubscriptionId),
-    /// Restores a subscription.
-    Reopen(SubscriptionId),
+    RestoreSubscription(SubscriptionId),
     /// Deletes a subscription whose reader was too slow.
     Drop(SubscriptionId),
     Lookup(CallId),
@@ -37,12 +36,10 @@ pub(crate) enum PendingRequest {
     Probe,
     AttachClock(ExecutionId),
     DetachClock(ExecutionId),
-    /// Restores a clock attachment.
-    Reattach(Arc<str>),
+    RestoreClock(Arc<str>),
     AttachTransaction,
     Open(CallId, Role),
-    /// Restores an endpoint.
-    Restore(EndpointId, Role),
+    RestoreEndpoint(EndpointId, Role),
     Submit(EndpointId, u64),
     /// A read on the attachment that the request with this ID opened.
     Read(EndpointId, u64),
@@ -79,13 +76,13 @@ impl PendingRequest {
     fn is_host_initiated(&self) -> bool {
         !matches!(
             self,
-            Self::Reopen(_)
+            Self::RestoreSubscription(_)
                 | Self::Drop(_)
                 | Self::Cancel
                 | Self::Probe
-                | Self::Reattach(_)
+                | Self::RestoreClock(_)
                 | Self::AttachTransaction
-                | Self::Restore(..)
+                | Self::RestoreEndpoint(..)
                 | Self::Release(..)
                 | Self::ReleaseLeftover(_)
         )

@@ -513,7 +513,7 @@ impl Ledgers {
         let Some(flush) = ledger.flushes.get(&flush) else {
             return;
         };
-        if let Some(read_at) = flush.read_at.filter(|at| *at > ledger.last_reported) {
+        if let Some(read_at) = flush.read_at.filter(|time| *time > ledger.last_reported) {
             ledger.last_reported = read_at;
             ledger.unreported = flush.failures.clone();
             if ledger.unreported.count() == 0 {

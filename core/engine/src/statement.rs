@@ -332,8 +332,8 @@ pub(crate) fn backup_file(query: &str) -> Option<String> {
 /// Parses the quoted path after `keyword`.
 fn path_after(words: &[Token<'_>], keyword: &str, label: &str) -> Result<String, Route> {
     let end = words.last().map_or(0, Token::end);
-    let at = words.iter().rposition(|word| word.is(keyword));
-    let after = at.and_then(|at| words.get(at.saturating_add(1)));
+    let index = words.iter().rposition(|word| word.is(keyword));
+    let after = index.and_then(|index| words.get(index.saturating_add(1)));
     match after.map(|word| (word, word.contents())) {
         Some((word, Some(path))) if word.kind == TokenKind::String && !path.is_empty() => {
             Ok(path.to_owned())
@@ -373,13 +373,13 @@ fn route_restore(words: &[Token<'_>]) -> Result<Route, Route> {
             .all(|(word, keyword)| word.is(keyword))
     };
     let omitted = words.windows(default.len()).position(is_default);
-    let omitted = omitted.map_or(0..0, |at| at..at.saturating_add(default.len()));
+    let omitted = omitted.map_or(0..0, |index| index..index.saturating_add(default.len()));
     let mut normalized: Vec<String> = Vec::new();
     let mut previous = "";
     for (_, word) in words
         .iter()
         .enumerate()
-        .filter(|(at, _)| !omitted.contains(at))
+        .filter(|(index, _)| !omitted.contains(index))
     {
         let is_name = ["DOMAIN", "AS"]
             .iter()

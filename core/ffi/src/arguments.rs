@@ -15,8 +15,8 @@ use crate::errors::ErrorObject;
 pub(crate) type FfiResult<T = ()> = Result<T, Error>;
 
 /// Runs a fallible entry point, converting a panic to a PROTOCOL error.
-pub(crate) fn run_fallible(entry: impl FnOnce() -> FfiResult) -> *mut ErrorObject {
-    let result = catch_unwind(AssertUnwindSafe(entry))
+pub(crate) fn run_fallible(body: impl FnOnce() -> FfiResult) -> *mut ErrorObject {
+    let result = catch_unwind(AssertUnwindSafe(body))
         .unwrap_or_else(|panic| Err(panic_error(panic.as_ref())));
     match result {
         Ok(()) => null_mut(),
@@ -26,8 +26,8 @@ pub(crate) fn run_fallible(entry: impl FnOnce() -> FfiResult) -> *mut ErrorObjec
 }
 
 /// Runs an infallible entry point. Returns 0, false or NULL on a NULL argument or a panic.
-pub(crate) fn run_infallible<T: Default>(entry: impl FnOnce() -> FfiResult<T>) -> T {
-    let result = catch_unwind(AssertUnwindSafe(entry));
+pub(crate) fn run_infallible<T: Default>(body: impl FnOnce() -> FfiResult<T>) -> T {
+    let result = catch_unwind(AssertUnwindSafe(body));
     result.ok().and_then(Result::ok).unwrap_or_default()
 }
 
@@ -475,8 +475,8 @@ buffers! {
     Values<'_>, *const c_void: |name, bytes: &[u8]| Ok(Values(bytes));
     Option<&str>, *const u8: |name, bytes: Option<&[u8]>| {
         bytes.map(std::str::from_utf8).transpose().map_err(|error| {
-            let at = error.valid_up_to();
-            invalid(format!("{name} is not UTF-8 at byte {at}: encode it as UTF-8"))
+            let offset = error.valid_up_to();
+            invalid(format!("{name} is not UTF-8 at byte {offset}: encode it as UTF-8"))
         })
     };
     /// Text that may be empty.

@@ -234,12 +234,12 @@ export! {
         part: usize,
         out: Out<*mut Batch>,
     ) -> FfiResult {
-        let entry = match &outcome.outcome.state {
+        let found = match &outcome.outcome.state {
             Some(StateInspectionResult::StateInspectionPage(page)) => state_parts(page).nth(part),
             _ => None,
         };
         let (section, rows) =
-            entry.ok_or_else(|| invalid(format!("the outcome has no part {part} of a state")))?;
+            found.ok_or_else(|| invalid(format!("the outcome has no part {part} of a state")))?;
         out.put_shared(Arc::new(state_batch(section, rows)?))
     }
 

@@ -6,7 +6,7 @@ use arbitrary::{Result, Unstructured};
 use arrow_array::ffi::{from_ffi, to_ffi};
 use arrow_array::{Array, StructArray};
 use bytes::Bytes;
-use nervix_batch::{levels, width, Batch, Refusal};
+use nervix_batch::{levels, width, Batch, BatchError};
 use nervix_wire::types::{FieldTypeShape, RowSchema, ScalarType};
 
 use crate::generators;
@@ -55,7 +55,7 @@ fn read(batch: &Batch) {
         }
         assert!(matches!(
             batch.cells(column, count),
-            Err(Refusal::Argument(_))
+            Err(BatchError::Argument(_))
         ));
     }
     assert!(batch.cells(batch.schema().fields.len(), 0).is_err());

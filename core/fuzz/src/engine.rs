@@ -270,8 +270,8 @@ impl Harness {
                 self.call(Call::Execute(execution));
             }
             4 if !self.executions.is_empty() => {
-                let at = u.choose_index(self.executions.len())?;
-                let execution = self.executions.swap_remove(at);
+                let index = u.choose_index(self.executions.len())?;
+                let execution = self.executions.swap_remove(index);
                 self.engine.release(execution);
             }
             5 if !self.calls.is_empty() => {
@@ -513,8 +513,8 @@ impl Harness {
             vec![encode_server(&sample).unwrap()]
         };
         if u.ratio(1, 30)? {
-            let at = u.choose_index(frames.len())?;
-            generators::damage(u, &mut frames[at])?;
+            let index = u.choose_index(frames.len())?;
+            generators::damage(u, &mut frames[index])?;
         }
         // The engine may contact any origin named in a frame or in a reassembled reply.
         let mut joined_bytes = Vec::new();
@@ -582,8 +582,8 @@ impl Harness {
             .map(|(conn, _)| *conn)
             .collect();
         if open.is_empty() {
-            if let Some(at) = self.engine.next_wakeup().map(Instant::as_nanos) {
-                self.now = self.now.max(at);
+            if let Some(due) = self.engine.next_wakeup().map(Instant::as_nanos) {
+                self.now = self.now.max(due);
                 self.engine.wake(self.time());
             }
             return Ok(());

@@ -20,17 +20,17 @@ pub fn damage(u: &mut Unstructured<'_>, bytes: &mut Vec<u8>) -> Result<()> {
         if bytes.is_empty() {
             break;
         }
-        let at = u.choose_index(bytes.len())?;
+        let offset = u.choose_index(bytes.len())?;
         match u.int_in_range(0..=4)? {
-            0 => bytes[at] ^= 1 << u.int_in_range(0..=7)?,
-            1 => bytes[at] = u.arbitrary()?,
+            0 => bytes[offset] ^= 1 << u.int_in_range(0..=7)?,
+            1 => bytes[offset] = u.arbitrary()?,
             2 => {
                 let word: u32 = u.arbitrary()?;
-                let end = bytes.len().min(at + 4);
-                bytes[at..end].copy_from_slice(&word.to_le_bytes()[..end - at]);
+                let end = bytes.len().min(offset + 4);
+                bytes[offset..end].copy_from_slice(&word.to_le_bytes()[..end - offset]);
             }
-            3 => bytes.truncate(at),
-            _ => bytes.insert(at, u.arbitrary()?),
+            3 => bytes.truncate(offset),
+            _ => bytes.insert(offset, u.arbitrary()?),
         }
     }
     Ok(())
@@ -88,7 +88,7 @@ fn text(u: &mut Unstructured<'_>) -> Result<String> {
     Ok(String::from_utf8_lossy(u.bytes(len)?).into_owned())
 }
 
-fn value(u: &mut Unstructured<'_>, of: &FieldType) -> Result<CellValue> {
+fn value(u: &mut Unstructured<'_>, kind: &FieldType) -> Result<CellValue> {
     let elements = |u: &mut Unstructured<'_>, element: &FieldType, count: u32| {
         let elements: Result<Vec<Cell>> = (0..count)
             .map(|_| {
@@ -101,7 +101,7 @@ fn value(u: &mut Unstructured<'_>, of: &FieldType) -> Result<CellValue> {
             elements: elements?,
         }))
     };
-    let scalar = match &of.shape {
+    let scalar = match &kind.shape {
         FieldTypeShape::ScalarFieldType(scalar) => scalar.scalar,
         FieldTypeShape::ListFieldType(list) => {
             let count = u.int_in_range(0..=3)?;

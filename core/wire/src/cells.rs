@@ -135,19 +135,19 @@ impl Extend<RawCell> for RawCells {
 
 /// Reads a little-endian number of `width` bytes.
 #[inline(always)]
-pub(crate) fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
+pub(crate) fn number(bytes: &[u8], offset: usize, width: usize) -> Option<u64> {
     Some(match width {
-        1 => u8::from_le_bytes(array(bytes, at)?).into(),
-        2 => u16::from_le_bytes(array(bytes, at)?).into(),
-        4 => u32::from_le_bytes(array(bytes, at)?).into(),
-        _ => u64::from_le_bytes(array(bytes, at)?),
+        1 => u8::from_le_bytes(array(bytes, offset)?).into(),
+        2 => u16::from_le_bytes(array(bytes, offset)?).into(),
+        4 => u32::from_le_bytes(array(bytes, offset)?).into(),
+        _ => u64::from_le_bytes(array(bytes, offset)?),
     })
 }
 
 /// Reads a verified cell. Returns `None` if its kind is undeclared or a float is absent (F-4).
 pub(crate) fn read_cell(bytes: &[u8], cell: usize) -> Option<RawCell> {
     let kind = Kind::from_tag(*bytes.get(field(bytes, cell, CELL)?)?)?;
-    let at = || {
+    let offset = || {
         field(
             bytes,
             follow(bytes, field(bytes, cell, CELL + 2)?)?,
@@ -157,13 +157,13 @@ pub(crate) fn read_cell(bytes: &[u8], cell: usize) -> Option<RawCell> {
     let value = match kind {
         Kind::NullCell | Kind::RedactedCell => 0,
         Kind::StringCell | Kind::BytesCell | Kind::ListCell => {
-            let vector = follow(bytes, at()?)?;
+            let vector = follow(bytes, offset()?)?;
             let length = u32::from_le_bytes(array(bytes, vector)?);
             RawCell::entries_at(vector.checked_add(4)?, length)?
         }
-        Kind::F32Cell | Kind::F64Cell => number(bytes, at()?, kind.width())?,
-        _ => match at() {
-            Some(at) => number(bytes, at, kind.width())?,
+        Kind::F32Cell | Kind::F64Cell => number(bytes, offset()?, kind.width())?,
+        _ => match offset() {
+            Some(offset) => number(bytes, offset, kind.width())?,
             None => 0,
         },
     };
@@ -176,8 +176,8 @@ type VerifyResult = Result<(), InvalidFlatbuffer>;
 pub(crate) struct Batch;
 
 impl Verifiable for Batch {
-    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
-        v.visit_table(at)?
+    fn run_verifier(v: &mut Verifier<'_, '_>, offset: usize) -> VerifyResult {
+        v.visit_table(offset)?
             .visit_field::<ForwardsUOffset<Cells>>("branch_key", KEY, false)?
             .visit_field::<Tables<Cells>>("rows", ROWS, true)?
             .finish();
@@ -194,8 +194,8 @@ type Cells = SingleField<Tables<Cell>>;
 struct SingleField<T, const REQUIRED: bool = true>(PhantomData<T>);
 
 impl<T: Verifiable, const REQUIRED: bool> Verifiable for SingleField<T, REQUIRED> {
-    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
-        v.visit_table(at)?
+    fn run_verifier(v: &mut Verifier<'_, '_>, offset: usize) -> VerifyResult {
+        v.visit_table(offset)?
             .visit_field::<T>("value", SOLE_FIELD, REQUIRED)?
             .finish();
         Ok(())
@@ -205,39 +205,39 @@ impl<T: Verifiable, const REQUIRED: bool> Verifiable for SingleField<T, REQUIRED
 struct Cell;
 
 impl Verifiable for Cell {
-    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
-        v.visit_table(at)?
+    fn run_verifier(v: &mut Verifier<'_, '_>, offset: usize) -> VerifyResult {
+        v.visit_table(offset)?
             .visit_union::<u8, _>("value_type", CELL, "value", CELL + 2, true, verify_value)?
             .finish();
         Ok(())
     }
 }
 
-fn verify_value(kind: u8, v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
+fn verify_value(kind: u8, v: &mut Verifier<'_, '_>, offset: usize) -> VerifyResult {
     match Kind::from_tag(kind) {
         Some(Kind::NullCell | Kind::RedactedCell) => {
-            let table = v.get_uoffset(at)? as usize;
-            v.visit_table(at.saturating_add(table))?.finish();
+            let table = v.get_uoffset(offset)? as usize;
+            v.visit_table(offset.saturating_add(table))?.finish();
             Ok(())
         }
-        Some(Kind::U8Cell | Kind::I8Cell | Kind::BoolCell) => scalar::<u8>(v, at),
-        Some(Kind::U16Cell | Kind::I16Cell) => scalar::<u16>(v, at),
-        Some(Kind::U32Cell | Kind::I32Cell | Kind::F32Cell) => scalar::<u32>(v, at),
+        Some(Kind::U8Cell | Kind::I8Cell | Kind::BoolCell) => scalar::<u8>(v, offset),
+        Some(Kind::U16Cell | Kind::I16Cell) => scalar::<u16>(v, offset),
+        Some(Kind::U32Cell | Kind::I32Cell | Kind::F32Cell) => scalar::<u32>(v, offset),
         Some(
             Kind::U64Cell | Kind::I64Cell | Kind::F64Cell | Kind::DatetimeCell | Kind::DurationCell,
-        ) => scalar::<u64>(v, at),
-        Some(Kind::StringCell) => verify_single_field::<ForwardsUOffset<&str>>(v, at),
-        Some(Kind::BytesCell) => verify_single_field::<ForwardsUOffset<Vector<'_, u8>>>(v, at),
-        Some(Kind::ListCell) => verify_single_field::<Tables<Cell>>(v, at),
+        ) => scalar::<u64>(v, offset),
+        Some(Kind::StringCell) => verify_single_field::<ForwardsUOffset<&str>>(v, offset),
+        Some(Kind::BytesCell) => verify_single_field::<ForwardsUOffset<Vector<'_, u8>>>(v, offset),
+        Some(Kind::ListCell) => verify_single_field::<Tables<Cell>>(v, offset),
         // `read_cell` rejects it later (F-4).
         None => Ok(()),
     }
 }
 
-fn scalar<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
-    <ForwardsUOffset<SingleField<T, false>>>::run_verifier(v, at)
+fn scalar<T: Verifiable>(v: &mut Verifier<'_, '_>, offset: usize) -> VerifyResult {
+    <ForwardsUOffset<SingleField<T, false>>>::run_verifier(v, offset)
 }
 
-fn verify_single_field<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
-    <ForwardsUOffset<SingleField<T>>>::run_verifier(v, at)
+fn verify_single_field<T: Verifiable>(v: &mut Verifier<'_, '_>, offset: usize) -> VerifyResult {
+    <ForwardsUOffset<SingleField<T>>>::run_verifier(v, offset)
 }

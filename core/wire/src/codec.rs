@@ -78,14 +78,14 @@ fn decode<T: Table>(frame: &Frame, identifier: &str, limit: usize) -> Result<T, 
 }
 
 /// Reads the table at position `at`, within the verifier limits of F-3.
-pub(crate) fn read<T: Table>(frame: &Frame, at: usize) -> Result<T, Violation> {
+pub(crate) fn read<T: Table>(frame: &Frame, position: usize) -> Result<T, Violation> {
     let options = VerifierOptions {
         max_depth: frame.dialect().limits.depth,
         max_tables: frame.len() / 4,
         max_apparent_size: frame.len().saturating_mul(8),
         ignore_missing_null_terminator: false,
     };
-    T::read(frame, &mut Verifier::new(&options, frame), at)
+    T::read(frame, &mut Verifier::new(&options, frame), position)
 }
 
 fn encode<T: Table>(

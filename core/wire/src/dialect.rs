@@ -147,9 +147,9 @@ mod tests {
 
     fn announced(values: [&[&str]; 5]) -> Result<Option<Limits>, String> {
         Limits::announced(|key| {
-            let at = Limits::KEYS.iter().position(|name| *name == key);
-            let values = at
-                .and_then(|at| values.get(at))
+            let index = Limits::KEYS.iter().position(|name| *name == key);
+            let values = index
+                .and_then(|index| values.get(index))
                 .copied()
                 .unwrap_or_default();
             values.iter().map(|value| value.as_bytes()).collect()

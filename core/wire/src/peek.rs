@@ -25,27 +25,27 @@ pub(crate) fn batch_at(pieces: &[&[u8]]) -> Option<usize> {
 struct Pieces<'a>(&'a [&'a [u8]]);
 
 impl Pieces<'_> {
-    fn byte(&self, mut at: usize) -> Option<u8> {
+    fn byte(&self, mut position: usize) -> Option<u8> {
         for piece in self.0 {
-            match at.checked_sub(piece.len()) {
-                None => return piece.get(at).copied(),
-                Some(remainder) => at = remainder,
+            match position.checked_sub(piece.len()) {
+                None => return piece.get(position).copied(),
+                Some(remainder) => position = remainder,
             }
         }
         None
     }
 
-    fn bytes<const N: usize>(&self, at: usize) -> Option<[u8; N]> {
+    fn bytes<const N: usize>(&self, position: usize) -> Option<[u8; N]> {
         let mut bytes = [0; N];
         for (index, byte) in bytes.iter_mut().enumerate() {
-            *byte = self.byte(at.checked_add(index)?)?;
+            *byte = self.byte(position.checked_add(index)?)?;
         }
         Some(bytes)
     }
 
     /// Follows the offset at `at`.
-    fn reference(&self, at: usize) -> Option<usize> {
-        at.checked_add(usize::try_from(u32::from_le_bytes(self.bytes(at)?)).ok()?)
+    fn reference(&self, position: usize) -> Option<usize> {
+        position.checked_add(usize::try_from(u32::from_le_bytes(self.bytes(position)?)).ok()?)
     }
 
     /// Returns the position of a table's field, if it is present.

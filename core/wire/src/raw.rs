@@ -2,8 +2,8 @@
 //! first.
 
 /// Reads `N` bytes at `at`.
-pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..)?.first_chunk::<N>().copied()
+pub(crate) fn array<const N: usize>(bytes: &[u8], position: usize) -> Option<[u8; N]> {
+    bytes.get(position..)?.first_chunk::<N>().copied()
 }
 
 /// Returns the position of a table's field, if it is present.
@@ -22,24 +22,27 @@ pub(crate) fn field(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
 }
 
 /// Follows the offset at `at`.
-pub(crate) fn follow(bytes: &[u8], at: usize) -> Option<usize> {
-    at.checked_add(u32::from_le_bytes(array(bytes, at)?) as usize)
+pub(crate) fn follow(bytes: &[u8], position: usize) -> Option<usize> {
+    position.checked_add(u32::from_le_bytes(array(bytes, position)?) as usize)
 }
 
 /// The bytes of the vector at `at`.
-fn vector(bytes: &[u8], at: usize) -> Option<&[u8]> {
-    let len = u32::from_le_bytes(array(bytes, at)?) as usize;
-    bytes.get(at.checked_add(4)?..)?.get(..len)
+fn vector(bytes: &[u8], position: usize) -> Option<&[u8]> {
+    let len = u32::from_le_bytes(array(bytes, position)?) as usize;
+    bytes.get(position.checked_add(4)?..)?.get(..len)
 }
 
 /// The string at `at`.
-pub(crate) fn string(bytes: &[u8], at: usize) -> Option<&str> {
-    std::str::from_utf8(vector(bytes, at)?).ok()
+pub(crate) fn string(bytes: &[u8], position: usize) -> Option<&str> {
+    std::str::from_utf8(vector(bytes, position)?).ok()
 }
 
 /// Returns the position of each table in a vector. An absent vector is empty.
-pub(crate) fn tables(bytes: &[u8], at: Option<usize>) -> impl ExactSizeIterator<Item = usize> + '_ {
-    let at = at.unwrap_or(bytes.len());
-    let len = array(bytes, at).map_or(0, |len| u32::from_le_bytes(len) as usize);
-    (0..len).map(move |index| follow(bytes, at + 4 + 4 * index).unwrap_or(bytes.len()))
+pub(crate) fn tables(
+    bytes: &[u8],
+    position: Option<usize>,
+) -> impl ExactSizeIterator<Item = usize> + '_ {
+    let position = position.unwrap_or(bytes.len());
+    let len = array(bytes, position).map_or(0, |len| u32::from_le_bytes(len) as usize);
+    (0..len).map(move |index| follow(bytes, position + 4 + 4 * index).unwrap_or(bytes.len()))
 }

@@ -43,15 +43,17 @@ impl Table for RowsFrame {
     fn read<'x>(
         frame: &Frame,
         verifier: &mut Verifier<'x, 'x>,
-        at: usize,
+        offset: usize,
     ) -> Result<Self, Violation> {
-        let mut table = verifier.visit_table(at)?;
+        let mut table = verifier.visit_table(offset)?;
         let name = "SubscriptionRows.subscription";
         let cursor = FieldCursor::new::<SubscriptionHandle>(frame, &mut table, SUBSCRIPTION, name);
         let subscription = Field::read(&mut cursor?)?;
         // The ServerMessage and the SubscriptionRows use up two levels.
         let depth = frame.dialect().limits.depth.saturating_sub(2);
-        let scanned = table.deref(BATCH)?.and_then(|at| walk(frame, at, depth));
+        let scanned = table
+            .deref(BATCH)?
+            .and_then(|offset| walk(frame, offset, depth));
         if scanned.is_none() {
             table = table.visit_field::<ForwardsUOffset<Batch>>("batch", BATCH, true)?;
         }
@@ -59,7 +61,7 @@ impl Table for RowsFrame {
         let rows = Self {
             subscription,
             frame: frame.clone(),
-            table: at,
+            table: offset,
             scanned,
         };
         if rows.row_count() == 0 {
@@ -249,7 +251,7 @@ fn field_kind(field_type: &FieldType) -> Kind {
 fn cells(bytes: &[u8], row: usize) -> impl ExactSizeIterator<Item = usize> + '_ {
     tables(
         bytes,
-        field(bytes, row, SOLE_FIELD).and_then(|at| follow(bytes, at)),
+        field(bytes, row, SOLE_FIELD).and_then(|offset| follow(bytes, offset)),
     )
 }
 
@@ -582,7 +584,7 @@ impl<'a> Cells<'a> {
         for cell in self.raw() {
             if cell.kind == Kind::ListCell {
                 let list = ListRef::new(self.bytes, cell);
-                all.extend((0..list.len).map(|at| list.raw(at).unwrap_or(RawCell::NULL)));
+                all.extend((0..list.len).map(|offset| list.raw(offset).unwrap_or(RawCell::NULL)));
             } else {
                 all.extend(repeat_n(RawCell::NULL, nulls));
             }

@@ -18,7 +18,7 @@ pub(crate) trait Table: Sized {
     fn read<'x>(
         frame: &Frame,
         verifier: &mut Verifier<'x, 'x>,
-        at: usize,
+        offset: usize,
     ) -> Result<Self, Violation>;
     fn write(&self, encoder: &mut Encoder) -> Result<Offset, EncodeError>;
 }
@@ -43,7 +43,7 @@ pub(crate) struct FieldCursor<'p, 'x> {
     verifier: &'p mut Verifier<'x, 'x>,
     /// `Table.field`, for error messages.
     name: &'static str,
-    at: Option<usize>,
+    offset: Option<usize>,
     /// The position of a union's member offset.
     member: Option<usize>,
 }
@@ -55,7 +55,7 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
         slot: u16,
         name: &'static str,
     ) -> Result<Self, Violation> {
-        let at = match slot {
+        let offset = match slot {
             0 => None, // This protocol version has no such field.
             slot => table.deref(slot)?,
         };
@@ -68,29 +68,31 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
             frame,
             verifier: table.verifier(),
             name,
-            at,
+            offset,
             member,
         })
     }
 
     fn required(&self) -> Result<usize, Violation> {
-        match self.at {
-            Some(at) => Ok(at),
+        match self.offset {
+            Some(offset) => Ok(offset),
             None => Ok(InvalidFlatbuffer::new_missing_required(self.name)?),
         }
     }
 
     /// Reads the `N` bytes of a scalar of type `T`.
     fn scalar<T, const N: usize>(&mut self) -> Result<Option<[u8; N]>, Violation> {
-        let Some(at) = self.at else { return Ok(None) };
-        self.verifier.in_buffer::<T>(at)?;
-        Ok(array(self.frame, at))
+        let Some(offset) = self.offset else {
+            return Ok(None);
+        };
+        self.verifier.in_buffer::<T>(offset)?;
+        Ok(array(self.frame, offset))
     }
 
     /// Returns the position of a vector's first entry, and its length.
     fn vector<T>(&mut self) -> Result<(usize, usize), Violation> {
-        let at = self.required()?;
-        let vector = at.saturating_add(self.verifier.get_uoffset(at)? as usize);
+        let offset = self.required()?;
+        let vector = offset.saturating_add(self.verifier.get_uoffset(offset)? as usize);
         let len = self.verifier.get_uoffset(vector)? as usize;
         let first = vector.saturating_add(4);
         self.verifier.is_aligned::<T>(first)?;
@@ -109,20 +111,20 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
 
     /// The two numbers of a `pair`.
     pub(crate) fn pair<const N: usize>(&mut self) -> Result<[[u8; N]; 2], Violation> {
-        let at = self.required()?;
-        self.verifier.range_in_buffer(at, 2 * N)?;
-        Ok([at, at + N].map(|at| array(self.frame, at).unwrap_or([0; N])))
+        let offset = self.required()?;
+        self.verifier.range_in_buffer(offset, 2 * N)?;
+        Ok([offset, offset + N].map(|offset| array(self.frame, offset).unwrap_or([0; N])))
     }
 
     /// Follows the offset at `at` and reads the table there.
-    pub(crate) fn table<T: Table>(&mut self, at: usize) -> Result<T, Violation> {
-        let table = at.saturating_add(self.verifier.get_uoffset(at)? as usize);
+    pub(crate) fn table<T: Table>(&mut self, offset: usize) -> Result<T, Violation> {
+        let table = offset.saturating_add(self.verifier.get_uoffset(offset)? as usize);
         T::read(self.frame, self.verifier, table)
     }
 
     /// Returns a union's tag and the position of its member offset.
     pub(crate) fn union(&mut self) -> Result<(u8, usize), Violation> {
-        match (self.at, self.member) {
+        match (self.offset, self.member) {
             (Some(tag), Some(member)) => Ok((self.verifier.get_u8(tag)?, member)),
             (None, None) => Ok(InvalidFlatbuffer::new_missing_required(self.name)?),
             _ => Ok(InvalidFlatbuffer::new_inconsistent_union(
@@ -164,7 +166,7 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
 /// The value constraints, named as in the schema.
 impl FieldCursor<'_, '_> {
     pub(crate) fn present<T>(&self, _: &T) -> Result<(), Violation> {
-        self.require(self.at.is_some(), "is absent")
+        self.require(self.offset.is_some(), "is absent")
     }
 
     pub(crate) fn nonzero(&self, value: &impl Number) -> Result<(), Violation> {
@@ -252,9 +254,9 @@ impl Field for bool {
 
 impl Field for String {
     fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
-        let at = cursor.required()?;
-        <ForwardsUOffset<&str>>::run_verifier(cursor.verifier, at)?;
-        let text = follow(cursor.frame, at).and_then(|at| string(cursor.frame, at));
+        let offset = cursor.required()?;
+        <ForwardsUOffset<&str>>::run_verifier(cursor.verifier, offset)?;
+        let text = follow(cursor.frame, offset).and_then(|offset| string(cursor.frame, offset));
         Ok(text.unwrap_or_default().to_owned())
     }
 
@@ -312,9 +314,10 @@ impl Field for Vec<String> {
         let (first, len) = cursor.vector::<u32>()?;
         (0..len)
             .map(|index| {
-                let at = first + 4 * index;
-                <ForwardsUOffset<&str>>::run_verifier(cursor.verifier, at)?;
-                let text = follow(cursor.frame, at).and_then(|at| string(cursor.frame, at));
+                let offset = first + 4 * index;
+                <ForwardsUOffset<&str>>::run_verifier(cursor.verifier, offset)?;
+                let text =
+                    follow(cursor.frame, offset).and_then(|offset| string(cursor.frame, offset));
                 Ok(text.unwrap_or_default().to_owned())
             })
             .collect()
@@ -345,7 +348,7 @@ impl<T: Table> Field for Vec<T> {
 /// Absent is distinct from zero (F-5).
 impl<T: Field> Field for Option<T> {
     fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
-        cursor.at.map(|_| T::read(cursor)).transpose()
+        cursor.offset.map(|_| T::read(cursor)).transpose()
     }
 
     fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
@@ -356,8 +359,8 @@ impl<T: Field> Field for Option<T> {
 
 impl<T: Table> Field for T {
     fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
-        let at = cursor.required()?;
-        cursor.table(at)
+        let offset = cursor.required()?;
+        cursor.table(offset)
     }
 
     fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
@@ -369,9 +372,9 @@ impl<T: Table> Table for Box<T> {
     fn read<'x>(
         frame: &Frame,
         verifier: &mut Verifier<'x, 'x>,
-        at: usize,
+        offset: usize,
     ) -> Result<Self, Violation> {
-        T::read(frame, verifier, at).map(Box::new)
+        T::read(frame, verifier, offset).map(Box::new)
     }
 
     fn write(&self, encoder: &mut Encoder) -> Result<Offset, EncodeError> {
@@ -405,8 +408,12 @@ impl<T: Field> Field for Unread<T> {
 
 /// A table without fields.
 impl Table for () {
-    fn read<'x>(_: &Frame, verifier: &mut Verifier<'x, 'x>, at: usize) -> Result<Self, Violation> {
-        verifier.visit_table(at)?.finish();
+    fn read<'x>(
+        _: &Frame,
+        verifier: &mut Verifier<'x, 'x>,
+        offset: usize,
+    ) -> Result<Self, Violation> {
+        verifier.visit_table(offset)?.finish();
         Ok(())
     }
 
@@ -443,9 +450,9 @@ macro_rules! table {
             fn read<'x>(
                 frame: &Frame,
                 verifier: &mut Verifier<'x, 'x>,
-                at: usize
+                offset: usize
             ) -> Result<Self, Violation> {
-                let mut table = verifier.visit_table(at)?;
+                let mut table = verifier.visit_table(offset)?;
                 let value = Self {$(
                     $field: {
                         let name = concat!(stringify!($name), ".", stringify!($field));
@@ -540,10 +547,10 @@ macro_rules! union {
 
             #[allow(unused_variables)]
             fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
-                let (tag, at) = cursor.union()?;
+                let (tag, offset) = cursor.union()?;
                 let protocol = cursor.protocol();
                 $(if tag != 0 && tag == protocol.pick(per_version!($tag)) {
-                    let value = cursor.table::<member!($($type)?)>(at)?;
+                    let value = cursor.table::<member!($($type)?)>(offset)?;
                     return Ok(Self::$member $((member!($type, value)))?);
                 })*
                 cursor.undeclared_member(tag)

@@ -32,7 +32,7 @@ const VALUE: usize = 8;
 
 /// Scans the RowBatch referenced at `at`. `depth` is the remaining nesting limit, including the
 /// batch.
-pub(crate) fn walk(bytes: &[u8], at: usize, depth: usize) -> Option<ScannedRows> {
+pub(crate) fn walk(bytes: &[u8], position: usize, depth: usize) -> Option<ScannedRows> {
     let mut walk = Walk {
         bytes,
         tables: (bytes.len() / 4).checked_sub(ENVELOPE_COST.0)?,
@@ -40,7 +40,7 @@ pub(crate) fn walk(bytes: &[u8], at: usize, depth: usize) -> Option<ScannedRows>
     };
     // The batch, a row, a cell and its value.
     let depth = depth.checked_sub(4)?;
-    let batch = walk.follow(at)?;
+    let batch = walk.follow(position)?;
     let mut layout = Layout::UNKNOWN;
     walk.enter(&mut layout, batch)?;
     let [key, rows] = layout.fields;
@@ -133,8 +133,8 @@ struct Walk<'f> {
 impl Walk<'_> {
     /// Reads `N` bytes. Offset arithmetic elsewhere may wrap, because every access is checked here.
     #[inline(always)]
-    fn array<const N: usize>(&self, at: usize) -> Option<[u8; N]> {
-        let bytes = self.bytes.get(at..at.wrapping_add(N))?;
+    fn array<const N: usize>(&self, position: usize) -> Option<[u8; N]> {
+        let bytes = self.bytes.get(position..position.wrapping_add(N))?;
         bytes.first_chunk().copied()
     }
 
@@ -147,10 +147,11 @@ impl Walk<'_> {
 
     /// Follows the offset at `at`.
     #[inline(always)]
-    fn follow(&self, at: usize) -> Option<usize> {
-        let offset = u32::from_le_bytes(self.array(at)?);
-        at.is_multiple_of(4)
-            .then_some(at.wrapping_add(offset as usize))
+    fn follow(&self, position: usize) -> Option<usize> {
+        let offset = u32::from_le_bytes(self.array(position)?);
+        position
+            .is_multiple_of(4)
+            .then_some(position.wrapping_add(offset as usize))
     }
 
     /// Returns the position of a table's vtable.
@@ -164,7 +165,7 @@ impl Walk<'_> {
 
     #[cold]
     fn layout(&self, vtable: usize) -> Option<Layout> {
-        let number = |at: usize| Some(usize::from(u16::from_le_bytes(self.array(at)?)));
+        let number = |position: usize| Some(usize::from(u16::from_le_bytes(self.array(position)?)));
         let length = number(vtable)?;
         if !vtable.is_multiple_of(2)
             || !length.is_multiple_of(2)
@@ -195,18 +196,19 @@ impl Walk<'_> {
 
     /// Returns the length of a vector of offsets, after checking its bounds.
     #[inline(always)]
-    fn count(&mut self, at: usize) -> Option<usize> {
-        let count = u32::from_le_bytes(self.array(at)?) as usize;
+    fn count(&mut self, position: usize) -> Option<usize> {
+        let count = u32::from_le_bytes(self.array(position)?) as usize;
         let bytes = count.checked_mul(4)?.checked_add(4)?;
-        (at.is_multiple_of(4) && at.checked_add(bytes)? <= self.bytes.len()).then_some(())?;
+        (position.is_multiple_of(4) && position.checked_add(bytes)? <= self.bytes.len())
+            .then_some(())?;
         self.spend(0, bytes)?;
         Some(count)
     }
 
     /// Returns the cell vector of the Row or BranchKey referenced at `at`.
     #[inline(always)]
-    fn cell_vector(&mut self, layout: &mut Layout, at: usize) -> Option<usize> {
-        let row = self.follow(at)?;
+    fn cell_vector(&mut self, layout: &mut Layout, position: usize) -> Option<usize> {
+        let row = self.follow(position)?;
         self.enter(layout, row)?;
         self.spend(0, 4)?;
         match layout.fields {
@@ -226,11 +228,11 @@ impl Walk<'_> {
         depth: usize,
     ) -> Option<()> {
         // Narrowing to u32 lets the compiler drop overflow checks.
-        let mut at = u32::try_from(vector).ok()?;
+        let mut position = u32::try_from(vector).ok()?;
         let mut index = row;
         for recent in columns {
-            at = at.wrapping_add(4);
-            let cell = self.cell(at as usize, recent, depth)?;
+            position = position.wrapping_add(4);
+            let cell = self.cell(position as usize, recent, depth)?;
             cells.set(index, cell)?;
             index = index.wrapping_add(rows);
         }
@@ -239,8 +241,13 @@ impl Walk<'_> {
 
     /// Reads the cell referenced at `at`, using its column's layout cache.
     #[inline(always)]
-    fn cell(&mut self, at: usize, recent: &mut RecentLayouts, depth: usize) -> Option<RawCell> {
-        let cell = self.follow(at)?;
+    fn cell(
+        &mut self,
+        position: usize,
+        recent: &mut RecentLayouts,
+        depth: usize,
+    ) -> Option<RawCell> {
+        let cell = self.follow(position)?;
         let [tag] = self.array(cell.wrapping_add(TAG))?;
         let value = self.follow(cell.wrapping_add(VALUE))?;
         let vtables = [self.vtable(cell)?, self.vtable(value)?];
@@ -259,12 +266,14 @@ impl Walk<'_> {
         if layout.width == 0 {
             return Some(RawCell { kind, value: 0 });
         }
-        let at = value.wrapping_add(layout.field);
-        (at & (layout.width - 1) == 0).then_some(())?;
+        let position = value.wrapping_add(layout.field);
+        (position & (layout.width - 1) == 0).then_some(())?;
         let value = match kind {
-            Kind::StringCell | Kind::BytesCell => self.varlen(at, kind == Kind::StringCell)?,
-            Kind::ListCell => self.list(at, depth)?,
-            _ => number(self.bytes, at, layout.width)?,
+            Kind::StringCell | Kind::BytesCell => {
+                self.varlen(position, kind == Kind::StringCell)?
+            }
+            Kind::ListCell => self.list(position, depth)?,
+            _ => number(self.bytes, position, layout.width)?,
         };
         Some(RawCell { kind, value })
     }
@@ -297,9 +306,9 @@ impl Walk<'_> {
 
     /// Verifies the list referenced at `at`, and returns its packed position and length.
     #[inline(never)]
-    fn list(&mut self, at: usize, depth: usize) -> Option<u64> {
+    fn list(&mut self, position: usize, depth: usize) -> Option<u64> {
         let depth = depth.checked_sub(2)?;
-        let vector = self.follow(at)?;
+        let vector = self.follow(position)?;
         let count = self.count(vector)?;
         let mut recent = RecentLayouts::default();
         for index in 0..count {
@@ -310,8 +319,8 @@ impl Walk<'_> {
 
     /// Verifies the string or bytes referenced at `at`, and returns the packed position and length.
     #[inline(never)]
-    fn varlen(&mut self, at: usize, is_text: bool) -> Option<u64> {
-        let vector = self.follow(at)?;
+    fn varlen(&mut self, position: usize, is_text: bool) -> Option<u64> {
+        let vector = self.follow(position)?;
         let count = u32::from_le_bytes(self.array(vector)?);
         let first = vector.checked_add(4)?;
         let end = first.checked_add(count as usize)?;

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use tz::TimeZone;
 
 use super::value::decode_hex;
-use crate::Refusal;
+use crate::BatchError;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Format {
@@ -63,24 +63,24 @@ impl Options {
     /// Parses a JSON object. An empty string selects the defaults.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] for an unknown or invalid option.
-    pub fn parse(json: &str) -> Result<Self, Refusal> {
+    /// [`BatchError::Argument`] for an unknown or invalid option.
+    pub fn parse(json: &str) -> Result<Self, BatchError> {
         let mut options = Self::default();
         if json.is_empty() {
             return Ok(options);
         }
         let Ok(Json::Object(entries)) = serde_json::from_str(json) else {
-            return Err(Refusal::Argument(
+            return Err(BatchError::Argument(
                 "options must be a JSON object".to_owned(),
             ));
         };
         for (key, value) in entries {
             if !value.is_null() && options.set(&key, value).is_none() {
-                return Err(Refusal::Argument(format!("invalid option {key:?}")));
+                return Err(BatchError::Argument(format!("invalid option {key:?}")));
             }
         }
         if options.quote.0 == Some(options.delimiter.unwrap_or(b',')) {
-            return Err(Refusal::Argument(
+            return Err(BatchError::Argument(
                 "the quote and the delimiter must differ".to_owned(),
             ));
         }

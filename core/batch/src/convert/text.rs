@@ -130,7 +130,7 @@ fn read(block: &[u8], options: &Options, sink: &mut dyn RowSink) -> Result<Consu
 /// Counts LF, CR LF and lone CR.
 fn count_lines(text: &[u8]) -> usize {
     let bare_returns =
-        memchr::memchr_iter(b'\r', text).filter(|at| text.get(at + 1) != Some(&b'\n'));
+        memchr::memchr_iter(b'\r', text).filter(|offset| text.get(offset + 1) != Some(&b'\n'));
     memchr::memchr_iter(b'\n', text).count() + bare_returns.count()
 }
 

@@ -110,15 +110,15 @@ pub(super) fn parse_timestamp(text: &str) -> Option<(i128, bool)> {
 /// Converts a wall-clock time in `zone` to UTC.
 pub(super) fn localize(ns: i128, zone: Option<&TimeZone>) -> Converted<i128> {
     let Some(zone) = zone else { return Ok(ns) };
-    let at = UtcDateTime::from_total_nanoseconds(ns).map_err(|_| OUT_OF_RANGE)?;
+    let datetime = UtcDateTime::from_total_nanoseconds(ns).map_err(|_| OUT_OF_RANGE)?;
     let candidates = DateTime::find(
-        at.year(),
-        at.month(),
-        at.month_day(),
-        at.hour(),
-        at.minute(),
-        at.second(),
-        at.nanoseconds(),
+        datetime.year(),
+        datetime.month(),
+        datetime.month_day(),
+        datetime.hour(),
+        datetime.minute(),
+        datetime.second(),
+        datetime.nanoseconds(),
         zone.as_ref(),
     );
     let unique = candidates.map_err(|_| OUT_OF_RANGE)?.unique();
@@ -186,14 +186,14 @@ fn parse_iso_duration(text: &str) -> Option<i128> {
 }
 
 pub(super) fn write_date(ns: i128, out: &mut String) -> Converted {
-    let at = UtcDateTime::from_total_nanoseconds(ns).map_err(|_| OUT_OF_RANGE)?;
-    out.push_str(if at.year() < 0 { "-" } else { "" });
+    let datetime = UtcDateTime::from_total_nanoseconds(ns).map_err(|_| OUT_OF_RANGE)?;
+    out.push_str(if datetime.year() < 0 { "-" } else { "" });
     let _ = write!(
         out,
         "{:04}-{:02}-{:02}",
-        at.year().unsigned_abs(),
-        at.month(),
-        at.month_day()
+        datetime.year().unsigned_abs(),
+        datetime.month(),
+        datetime.month_day()
     );
     Ok(())
 }

@@ -36,7 +36,7 @@ fn single(name: &str, array: ArrayRef, nullable: bool) -> Bytes {
     write_stream(Schema::new(vec![field]), &[vec![array]])
 }
 
-fn read(fields: Vec<RowField>, stream: Bytes) -> Result<Batch, nervix_batch::Refusal> {
+fn read(fields: Vec<RowField>, stream: Bytes) -> Result<Batch, nervix_batch::BatchError> {
     Batch::read(schema(fields), stream)
 }
 

@@ -70,8 +70,8 @@ proptest! {
         let original = any_batch(seed);
         let mut stream = original.stream().unwrap().to_vec();
         for flip in flips {
-            let at = (flip >> 8) as usize % stream.len();
-            stream[at] ^= 1 << (flip % 8);
+            let offset = (flip >> 8) as usize % stream.len();
+            stream[offset] ^= 1 << (flip % 8);
         }
         if let Some(batch) = decode_and_read(original.schema(), stream.clone()) {
             prop_assert!(without_panic_output(|| agrees(&batch, &stream)));
@@ -94,8 +94,8 @@ proptest! {
                 3 => i32::MAX as u32,
                 _ => (value >> 8) as u32 % 64,
             };
-            let at = (location as usize % (stream.len() - 3)) & !3;
-            stream[at..at + 4].copy_from_slice(&value.to_le_bytes());
+            let offset = (location as usize % (stream.len() - 3)) & !3;
+            stream[offset..offset + 4].copy_from_slice(&value.to_le_bytes());
         }
         decode_and_read(original.schema(), stream);
     }
@@ -137,7 +137,7 @@ proptest! {
 /// Replaces the only occurrence of `from`.
 fn patched(stream: &[u8], from: &[u8], to: &[u8]) -> Bytes {
     let positions: Vec<usize> = (0..stream.len() - from.len())
-        .filter(|at| stream[*at..].starts_with(from))
+        .filter(|offset| stream[*offset..].starts_with(from))
         .collect();
     assert_eq!(positions.len(), 1);
     let mut patched = stream.to_vec();

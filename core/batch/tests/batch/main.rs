@@ -17,7 +17,7 @@ mod round_trip;
 
 use std::sync::Arc;
 
-use nervix_batch::{levels, Batch, Refusal};
+use nervix_batch::{levels, Batch, BatchError};
 use nervix_wire::types::{
     FieldType, FieldTypeShape, FixedListFieldType, ListFieldType, RowField, RowSchema,
     ScalarFieldType, ScalarType,
@@ -64,21 +64,21 @@ pub fn schema(fields: Vec<RowField>) -> Arc<RowSchema> {
     })
 }
 
-pub fn expect_argument_error<T>(result: Result<T, Refusal>) -> String {
+pub fn expect_argument_error<T>(result: Result<T, BatchError>) -> String {
     match result {
-        Err(Refusal::Argument(message)) => message,
+        Err(BatchError::Argument(message)) => message,
         Err(other) => panic!("{other:?}"),
         Ok(_) => panic!("it was accepted"),
     }
 }
 
-pub fn expect_type_error<T>(result: Result<T, Refusal>) {
-    assert!(matches!(result, Err(Refusal::Type(_))));
+pub fn expect_type_error<T>(result: Result<T, BatchError>) {
+    assert!(matches!(result, Err(BatchError::Type(_))));
 }
 
-pub fn expect_stream_error<T>(result: Result<T, Refusal>) -> String {
+pub fn expect_stream_error<T>(result: Result<T, BatchError>) -> String {
     match result {
-        Err(Refusal::Stream(message)) => message,
+        Err(BatchError::Stream(message)) => message,
         Err(other) => panic!("{other:?}"),
         Ok(_) => panic!("it was accepted"),
     }

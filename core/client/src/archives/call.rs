@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::{reserve, Job, LocalFile, Source, Transfer};
 use crate::framing::Message;
-use crate::keepalive::Connection;
+use crate::keepalive::ConnectionFuture;
 use crate::stream::{self, CallEnd, ResponseReader};
 
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
@@ -162,7 +162,7 @@ async fn attempt(
 
 /// A gRPC call on a dedicated connection.
 struct RpcCall {
-    connection: Connection,
+    connection: ConnectionFuture,
     sending: SendStream<Message>,
     reader: ResponseReader,
     _requests: SendRequest<Message>,

@@ -182,7 +182,7 @@ impl Endpoints {
             (PendingRequest::Open(call, role), body) => {
                 self.on_open_reply(cx, attachment, call, role, body)?
             }
-            (PendingRequest::Restore(id, role), body) => {
+            (PendingRequest::RestoreEndpoint(id, role), body) => {
                 self.on_restore_reply(cx, attachment, id, role, body)?
             }
             (PendingRequest::Submit(id, submission), body) => {
@@ -451,7 +451,7 @@ impl Endpoints {
                 self.settlements.on_reply_lost(cx, id, text);
                 None
             }
-            PendingRequest::Restore(id, _) => {
+            PendingRequest::RestoreEndpoint(id, _) => {
                 if let Some(endpoint) = self.by_id.get_mut(&id) {
                     if let Some(reopening) = &mut endpoint.reopening {
                         reopening.back_off(cx);
@@ -490,7 +490,7 @@ impl Endpoints {
             let closing = self
                 .by_id
                 .get(&id)
-                .is_some_and(|entry| matches!(entry.attach_state, AttachState::Closing { .. }));
+                .is_some_and(|other| matches!(other.attach_state, AttachState::Closing { .. }));
             if closing {
                 self.on_released(cx, id);
             } else {
@@ -689,7 +689,7 @@ impl Endpoints {
             let role = endpoint.role();
             let request = open_request(role, &endpoint.request);
             if cx
-                .send(conn, PendingRequest::Restore(id, role), request)
+                .send(conn, PendingRequest::RestoreEndpoint(id, role), request)
                 .is_err()
             {
                 return false;

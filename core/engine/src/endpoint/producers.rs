@@ -91,7 +91,7 @@ impl Endpoints {
                     cx.finish(call, Ok(CallResult::Submission(outcome)));
                     return;
                 }
-                Some(entry) if matches!(entry.owner, Owner::Host) => {
+                Some(submitted) if matches!(submitted.owner, Owner::Host) => {
                     producer.rejoins.insert((submission, call));
                     return;
                 }
@@ -121,8 +121,8 @@ impl Endpoints {
             Some(Side::Producer(producer)) => producer
                 .submissions
                 .iter()
-                .filter(|(_, entry)| matches!(entry.owner, Owner::Host))
-                .map(|(id, entry)| (*id, matches!(entry.state, SendState::Resolved(_))))
+                .filter(|(_, submission)| matches!(submission.owner, Owner::Host))
+                .map(|(id, submission)| (*id, matches!(submission.state, SendState::Resolved(_))))
                 .collect(),
             _ => Vec::new(),
         }
@@ -135,14 +135,15 @@ impl Endpoints {
     ) -> Option<Option<SubmissionOutcome>> {
         match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {
             Some(Side::Producer(producer)) => match producer.submissions.get_mut(&submission) {
-                Some(entry) if matches!(entry.owner, Owner::Host) => match &entry.state {
+                Some(submitted) if matches!(submitted.owner, Owner::Host) => match &submitted.state
+                {
                     SendState::Resolved(outcome) => {
                         let outcome = outcome.clone();
                         producer.forget(submission);
                         Some(Some(outcome))
                     }
                     _ => {
-                        entry.owner = Owner::Released;
+                        submitted.owner = Owner::Released;
                         Some(None)
                     }
                 },
@@ -166,10 +167,10 @@ impl Endpoints {
         let Side::Producer(producer) = &mut endpoint.side else {
             return Ok(());
         };
-        let Some(entry) = producer.submissions.get(&submission) else {
+        let Some(submitted) = producer.submissions.get(&submission) else {
             return Ok(());
         };
-        let open = matches!(entry.state, SendState::InFlight { attachment, .. }
+        let open = matches!(submitted.state, SendState::InFlight { attachment, .. }
             if attach_state == AttachState::Attached(attachment));
         let (result, message, retryable) = match body {
             ReplyBody::SubmissionOutcome(outcome) => {
@@ -332,7 +333,7 @@ impl Endpoints {
         message: &str,
     ) {
         if let Some(producer) = self.producer(id) {
-            let resolved = producer.resolve_where(|entry| match entry.state {
+            let resolved = producer.resolve_where(|submission| match submission.state {
                 SendState::Queued { .. } => {
                     Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
                 }
@@ -381,15 +382,15 @@ impl Endpoints {
             let Side::Producer(producer) = &mut endpoint.side else {
                 continue;
             };
-            withdrawn.extend(
-                producer.resolve_where(|entry| match (&entry.state, &entry.owner) {
+            withdrawn.extend(producer.resolve_where(|submission| {
+                match (&submission.state, &submission.owner) {
                     (SendState::Queued { .. }, Owner::Ledger(ticket)) if ticket.is_in(group) => {
                         let message = "it was still unsent when the wait for it ended";
                         Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
                     }
                     _ => None,
-                }),
-            );
+                }
+            }));
         }
         self.report_outcomes(cx, withdrawn);
         self.ledgers.close_group(cx, ledger, group);
@@ -451,12 +452,12 @@ impl Endpoints {
         let overdue_at = cx.now + Duration::from_nanos(contract.ack_timeout_nanos);
         let mut refused = Vec::new();
         for submission in producer.due(cx.now) {
-            let Some(entry) = producer.submissions.get(&submission) else {
+            let Some(submitted) = producer.submissions.get(&submission) else {
                 continue;
             };
             let request = ClientRequest::SubmitBatchRequest(SubmitBatchRequest {
                 producer: attachment.id,
-                batch: entry.batch.clone(),
+                batch: submitted.batch.clone(),
             });
             let pending = PendingRequest::Submit(id, submission);
             match cx.send(attachment.conn, pending, request) {

@@ -79,7 +79,7 @@ impl Endpoints {
             if reopening.due.is_some_and(|due| due <= cx.now) {
                 let request = open_request(role, &endpoint.request);
                 if cx
-                    .send(conn, PendingRequest::Restore(*id, role), request)
+                    .send(conn, PendingRequest::RestoreEndpoint(*id, role), request)
                     .is_err()
                 {
                     return false;

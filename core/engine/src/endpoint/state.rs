@@ -275,24 +275,24 @@ impl Producer {
         let bytes = u64::try_from(batch.len()).unwrap_or(u64::MAX);
         self.held_bytes = self.held_bytes.saturating_add(bytes);
         let due = Instant::ORIGIN;
-        let entry = Submission {
+        let submitted = Submission {
             batch,
             bytes,
             state: SendState::Queued { due },
             wait: Duration::from_nanos(contract.retry_backoff_nanos),
             owner,
         };
-        self.submissions.insert(submission, entry);
+        self.submissions.insert(submission, submitted);
         self.queued.insert((due, submission));
         submission
     }
 
     /// Changes a batch's state, and keeps the indexes in step.
     pub(super) fn set_state(&mut self, submission: u64, state: SendState) {
-        let Some(entry) = self.submissions.get_mut(&submission) else {
+        let Some(submitted) = self.submissions.get_mut(&submission) else {
             return;
         };
-        match entry.state {
+        match submitted.state {
             SendState::Queued { due } => self.queued.remove(&(due, submission)),
             SendState::InFlight { overdue_at, .. } => self.sent.remove(&(overdue_at, submission)),
             SendState::Resolved(_) => false,
@@ -302,17 +302,17 @@ impl Producer {
             SendState::InFlight { overdue_at, .. } => {
                 self.sent.insert((overdue_at, submission));
             }
-            SendState::Resolved(_) => entry.batch = Bytes::new(),
+            SendState::Resolved(_) => submitted.batch = Bytes::new(),
         }
-        entry.state = state;
+        submitted.state = state;
     }
 
     /// Queues a refused batch again, with backoff (P-5).
     pub(super) fn retry(&mut self, contract: &Contract, submission: u64, now: Instant) {
-        if let Some(entry) = self.submissions.get_mut(&submission) {
-            let due = now + entry.wait;
+        if let Some(submitted) = self.submissions.get_mut(&submission) {
+            let due = now + submitted.wait;
             let limit = Duration::from_nanos(contract.retry_max_backoff_nanos);
-            entry.wait = entry.wait.saturating_mul(2).min(limit);
+            submitted.wait = submitted.wait.saturating_mul(2).min(limit);
             self.set_state(submission, SendState::Queued { due });
         }
     }
@@ -327,7 +327,7 @@ impl Producer {
 
     /// Returns true once, when a batch has first awaited its reply for too long.
     pub(super) fn take_overdue(&mut self, now: Instant) -> bool {
-        let overdue = !self.warned && self.sent.first().is_some_and(|(at, _)| *at <= now);
+        let overdue = !self.warned && self.sent.first().is_some_and(|(due, _)| *due <= now);
         self.warned |= overdue;
         overdue
     }
@@ -335,7 +335,7 @@ impl Producer {
     /// Returns whether a reply is awaited for a batch whose owner outlives the producer.
     pub(super) fn owes_outcome(&self) -> bool {
         let mut entries = self.submissions.values();
-        entries.any(|entry| !matches!(entry.owner, Owner::Host | Owner::Released))
+        entries.any(|submission| !matches!(submission.owner, Owner::Host | Owner::Released))
     }
 
     /// Removes a waiting call and returns its error message.
@@ -388,7 +388,7 @@ impl Producer {
 
     /// Resolves unsent batches as not admitted. They never move to another attachment.
     pub(super) fn refuse_unsent(&mut self, message: &str) -> Vec<Resolved> {
-        self.resolve_where(|entry| match entry.state {
+        self.resolve_where(|submission| match submission.state {
             SendState::Queued { .. } => {
                 Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
             }
@@ -416,11 +416,11 @@ impl Producer {
         submission: u64,
         outcome: SubmissionOutcome,
     ) -> Option<Resolved> {
-        let entry = self.submissions.get(&submission)?;
-        if matches!(entry.state, SendState::Resolved(_)) {
+        let submitted = self.submissions.get(&submission)?;
+        if matches!(submitted.state, SendState::Resolved(_)) {
             return None;
         }
-        let owner = entry.owner.clone();
+        let owner = submitted.owner.clone();
         self.set_state(submission, SendState::Resolved(outcome.clone()));
         // Waiting calls get the outcome even if another caller released the submission.
         let waiting = (submission, CallId(0))..=(submission, CallId(u64::MAX));
@@ -440,8 +440,8 @@ impl Producer {
 
     /// Returns the credit of a resolved submission.
     pub(super) fn forget(&mut self, submission: u64) {
-        if let Some(entry) = self.submissions.remove(&submission) {
-            self.held_bytes = self.held_bytes.saturating_sub(entry.bytes);
+        if let Some(submitted) = self.submissions.remove(&submission) {
+            self.held_bytes = self.held_bytes.saturating_sub(submitted.bytes);
         }
     }
 }

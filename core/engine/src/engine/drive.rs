@@ -125,7 +125,7 @@ impl Engine {
                 "the server left the request unanswered".to_owned(),
             );
             match pending {
-                PendingRequest::Reopen(sub) => {
+                PendingRequest::RestoreSubscription(sub) => {
                     self.subscriptions.on_reopen_refused(
                         sub,
                         now.mono,
@@ -134,7 +134,7 @@ impl Engine {
                         message,
                     );
                 }
-                PendingRequest::Reattach(domain) => self.clocks.on_reattach_refused(
+                PendingRequest::RestoreClock(domain) => self.clocks.on_reattach_refused(
                     &domain,
                     conn,
                     now.mono,
@@ -142,7 +142,7 @@ impl Engine {
                     cause,
                     message,
                 ),
-                PendingRequest::Restore(endpoint, _) => {
+                PendingRequest::RestoreEndpoint(endpoint, _) => {
                     let (endpoints, cx) = &mut self.endpoints(now);
                     endpoints.on_restoration_refused(cx, endpoint);
                 }
@@ -169,7 +169,7 @@ impl Engine {
                 .send(
                     now,
                     conn,
-                    PendingRequest::Reattach(Arc::clone(&domain)),
+                    PendingRequest::RestoreClock(Arc::clone(&domain)),
                     request,
                 )
                 .is_err()
@@ -180,7 +180,7 @@ impl Engine {
         }
         while let Some((id, request)) = self.next_restoration(now) {
             if self
-                .send(now, conn, PendingRequest::Reopen(id), request)
+                .send(now, conn, PendingRequest::RestoreSubscription(id), request)
                 .is_err()
             {
                 return false;

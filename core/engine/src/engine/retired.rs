@@ -49,7 +49,7 @@ impl Engine {
                 PendingRequest::AttachClock(id) => {
                     clocks.extend(self.commands.domain_of(*id).map(Arc::from));
                 }
-                PendingRequest::Reattach(domain) => clocks.extend([Arc::clone(domain)]),
+                PendingRequest::RestoreClock(domain) => clocks.extend([Arc::clone(domain)]),
                 _ => {}
             }
         }
@@ -180,7 +180,7 @@ fn moves_with_session(request: &PendingRequest) -> bool {
         request,
         PendingRequest::Subscribe(_)
             | PendingRequest::Unsubscribe(..)
-            | PendingRequest::Reopen(_)
+            | PendingRequest::RestoreSubscription(_)
             | PendingRequest::Drop(_)
             | PendingRequest::AttachTransaction
     )

@@ -542,8 +542,8 @@ pub(crate) fn consumer_refused(refusal: EmitterOpenRefusal) -> ReplyBody {
 pub(crate) fn delivery(identity: u64, reference: u64) -> ReplyBody {
     ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
         disposition: ReadEmitterDisposition::EmitterBatchReceived(EmitterBatchReceived {
-            identity: sixteen(identity),
-            reference: sixteen(reference),
+            identity: id_bytes(identity),
+            reference: id_bytes(reference),
             source_relay: "r".into(),
             branch_fingerprint: None,
             batch: content(identity),
@@ -575,7 +575,7 @@ pub(crate) fn consumer_closed(disposition: EmitterCloseDisposition) -> ReplyBody
     })
 }
 
-pub(crate) fn sixteen(number: u64) -> [u8; 16] {
+pub(crate) fn id_bytes(number: u64) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
     bytes

@@ -136,7 +136,7 @@ impl Invariants {
                 );
                 self.opened += 1;
                 self.opens.push_back(now);
-                while self.opens.front().is_some_and(|at| at + SEC <= now) {
+                while self.opens.front().is_some_and(|time| time + SEC <= now) {
                     self.opens.pop_front();
                 }
                 assert!(

@@ -16,20 +16,20 @@ const RESTORE: &str = "RESTORE CLUSTER FROM '/backup';";
 const UNAVAILABLE: u32 = 14;
 
 impl Harness {
-    fn step(&mut self) -> (ConnId, ArchiveStep) {
+    fn expect_step(&mut self) -> (ConnId, ArchiveStep) {
         self.steps.pop_front().expect("a step that began")
     }
 
     fn ends(&mut self, step: ConnId, end: ArchiveEnd) {
         let now = self.time();
         self.engine.input(now, Input::Archived { conn: step, end });
-        self.pass(0);
+        self.advance(0);
     }
 
     /// Starts a command and completes its local preparation.
     fn ready(&mut self, query: &str) -> (CallId, ExecutionId, String) {
         let (call, execution, reference) = self.execute(query);
-        let (step, action) = self.step();
+        let (step, action) = self.expect_step();
         assert!(matches!(action, ArchiveStep::Prepare(_)), "{action:?}");
         self.ends(step, ArchiveEnd::Done);
         (call, execution, reference)
@@ -41,15 +41,15 @@ impl Harness {
             if !self.steps.is_empty() {
                 break;
             }
-            self.pass(100 * MS);
+            self.advance(100 * MS);
         }
-        self.step()
+        self.expect_step()
     }
 
     /// A backup whose command completed.
     fn backed_up(&mut self, conn: ConnId) -> (CallId, ExecutionId, String) {
         let (call, execution, reference) = self.ready(BACKUP);
-        let (id, command) = self.command(conn);
+        let (id, command) = self.expect_command(conn);
         assert_eq!(command.query, BACKUP);
         self.reply(conn, id, backup_completed(&reference));
         assert!(self.is_waiting(call), "the download is pending (A-1)");
@@ -136,15 +136,15 @@ fn restore_failed(failure: RestoreUploadFailure) -> ArchiveEnd {
 fn upload_packs_then_sends() {
     let (mut harness, _) = Harness::connected();
     let (call, execution, reference) = harness.execute(UPLOAD);
-    let (step, action) = harness.step();
+    let (step, action) = harness.expect_step();
     assert_eq!(
         action,
         ArchiveStep::Prepare(Local::Directory("/data".into()))
     );
     // Packing has no time limit.
-    harness.pass(2 * RETRY_TIMEOUT);
+    harness.advance(2 * RETRY_TIMEOUT);
     harness.ends(step, ArchiveEnd::Done);
-    let (step, action) = harness.step();
+    let (step, action) = harness.expect_step();
     let ArchiveStep::Upload {
         origin,
         domain,
@@ -157,7 +157,7 @@ fn upload_packs_then_sends() {
     assert_eq!(origin.to_string(), "http://a:1");
     assert_eq!((domain.as_str(), resource.as_str()), ("d", "r"));
     assert_eq!(*identity, *reference);
-    harness.pass(2 * ARCHIVE_TIMEOUT);
+    harness.advance(2 * ARCHIVE_TIMEOUT);
     let reply = upload_reply(Some(ARCHIVE_REQUEST_ID), installed(&reference));
     harness.ends(step, reply);
     let outcome = harness.outcome(call);
@@ -172,19 +172,19 @@ fn local_failure_sends_nothing() {
     for query in [UPLOAD, BACKUP, RESTORE] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, _) = harness.execute(query);
-        let (step, _) = harness.step();
+        let (step, _) = harness.expect_step();
         harness.ends(step, ArchiveEnd::Failed("the disk is full".into()));
         let error = harness.fails(call, ErrorKind::InvalidArgument);
         assert!(error.message.contains("the disk is full"), "{error}");
         // A retry prepares again, and stopping it leaves no state.
         let call = harness.call(Call::Execute(execution));
-        let (step, _) = harness.step();
+        let (step, _) = harness.expect_step();
         harness.stop(call, Stop::Cancelled);
         let error = harness.fails(call, ErrorKind::Cancelled);
         assert!(error.message.contains("was not sent"), "{error}");
         assert_eq!(harness.given_up, [step]);
         harness.engine.release(execution);
-        harness.pass(0);
+        harness.advance(0);
         assert_eq!(harness.forgotten, [execution]);
         harness.sends_nothing(conn);
     }
@@ -195,7 +195,7 @@ fn local_failure_sends_nothing() {
 fn lost_upload_is_retried() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(UPLOAD);
-    let (step, first) = harness.step();
+    let (step, first) = harness.expect_step();
     harness.ends(step, lost_transfer(true));
     let (step, second) = harness.next_step();
     assert_eq!(first, second);
@@ -234,14 +234,14 @@ fn refused_upload_is_not_retried() {
     for failure in UploadFailure::ALL {
         let (mut harness, _) = Harness::connected();
         let (call, execution, reference) = harness.ready(UPLOAD);
-        let (step, _) = harness.step();
+        let (step, _) = harness.expect_step();
         let reply = upload_reply(Some(ARCHIVE_REQUEST_ID), upload_failed(*failure));
         harness.ends(step, reply);
         assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
         let call = harness.call(Call::Execute(execution));
         if *failure == UploadFailure::InstallationFailed {
             // The installation may have completed without confirmation.
-            let (step, _) = harness.step();
+            let (step, _) = harness.expect_step();
             let installed_reply = installed(&reference);
             harness.ends(
                 step,
@@ -260,7 +260,7 @@ fn refused_upload_is_not_retried() {
 fn transaction_leaves_sent_restore_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.ready(RESTORE);
-    let (step, _) = harness.step();
+    let (step, _) = harness.expect_step();
     harness.ends(step, lost_transfer(true));
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
@@ -281,7 +281,7 @@ fn archives_follow_leader() {
         } else {
             harness.ready(query).2
         };
-        let (step, _) = harness.step();
+        let (step, _) = harness.expect_step();
         let end = match query {
             UPLOAD => upload_reply(
                 Some(ARCHIVE_REQUEST_ID),
@@ -313,15 +313,15 @@ fn archives_follow_leader() {
 fn backup_completes_after_download() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.ready(BACKUP);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     // A backup may exceed the command timeout while the server answers probes.
     for _ in 0..20 {
-        harness.pass(REQUEST_TIMEOUT / 2);
+        harness.advance(REQUEST_TIMEOUT / 2);
         harness.frame(conn, notice("capturing"));
     }
     assert!(harness.is_waiting(call) && !harness.is_reset(conn));
     harness.reply(conn, id, backup_completed(&reference));
-    let (step, action) = harness.step();
+    let (step, action) = harness.expect_step();
     let ArchiveStep::Download {
         reference: fetched,
         summary: expected,
@@ -345,7 +345,7 @@ fn backup_completes_after_download() {
 fn backup_without_summary_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let (_, _, reference) = harness.ready(BACKUP);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, completed(&reference));
     assert!(harness.is_reset(conn));
 }
@@ -359,7 +359,7 @@ fn download_retries_after_loss_or_read_failure() {
         failure: BackupDownloadFailure::ReadFailed,
         message: "a disk".into(),
     });
-    let (step, first) = harness.step();
+    let (step, first) = harness.expect_step();
     harness.ends(step, lost_transfer(false));
     let (step, second) = harness.next_step();
     assert_eq!(first, second);
@@ -377,7 +377,7 @@ fn refused_download_reports_completed_backup() {
     for failure in [InvalidRequest, NotRetained, Expired, NotOwner] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.backed_up(conn);
-        let (step, _) = harness.step();
+        let (step, _) = harness.expect_step();
         let message = "server message".into();
         harness.ends(
             step,
@@ -394,17 +394,17 @@ fn refused_download_reports_completed_backup() {
 fn rerun_backup_only_downloads() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.backed_up(conn);
-    let (step, _) = harness.step();
+    let (step, _) = harness.expect_step();
     harness.stop(call, Stop::Deadline);
     let error = harness.fails(call, ErrorKind::Deadline);
     assert!(error.message.contains("the backup completed"), "{error}");
     assert_eq!(harness.given_up, [step]);
     let call = harness.call(Call::Execute(execution));
-    let (step, _) = harness.step();
+    let (step, _) = harness.expect_step();
     harness.ends(step, ArchiveEnd::Failed("the disk is full".into()));
     harness.fails(call, ErrorKind::Transport);
     let call = harness.call(Call::Execute(execution));
-    let (step, _) = harness.step();
+    let (step, _) = harness.expect_step();
     harness.ends(step, ArchiveEnd::Done);
     assert!(harness.outcome(call).backup.is_some());
     // The command itself went out once.
@@ -416,7 +416,7 @@ fn rerun_backup_only_downloads() {
 fn restore_follows_disposition() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(RESTORE);
-    let (step, first) = harness.step();
+    let (step, first) = harness.expect_step();
     harness.ends(
         step,
         restored(Some(ARCHIVE_REQUEST_ID), unknown(&reference)),
@@ -444,7 +444,7 @@ fn refused_restore_is_uncertain_after_full_attempt() {
         for fully_sent in [false, true] {
             let (mut harness, _) = Harness::connected();
             let (call, ..) = harness.ready(RESTORE);
-            let (step, _) = harness.step();
+            let (step, _) = harness.expect_step();
             harness.ends(step, lost_transfer(fully_sent));
             let (step, _) = harness.next_step();
             harness.ends(step, restore_failed(*failure));
@@ -466,7 +466,7 @@ fn changed_file_is_uncertain_after_full_attempt() {
     ] {
         let (mut harness, _) = Harness::connected();
         let (call, ..) = harness.ready(RESTORE);
-        let (step, _) = harness.step();
+        let (step, _) = harness.expect_step();
         harness.ends(step, lost_transfer(fully_sent));
         let (step, _) = harness.next_step();
         harness.ends(step, ArchiveEnd::Failed("the archive changed".into()));
@@ -484,7 +484,7 @@ fn archive_timeout_limits_retries() {
         while harness.now < deadline {
             assert!(harness.is_waiting(call));
             let (step, _) = harness.next_step();
-            harness.pass(ARCHIVE_TIMEOUT / 4);
+            harness.advance(ARCHIVE_TIMEOUT / 4);
             harness.ends(step, ended_with(UNAVAILABLE, true));
         }
         harness.fails(call, ErrorKind::Uncertain);
@@ -498,7 +498,7 @@ fn archive_timeout_limits_backup() {
     let mut harness = Harness::with_retry_timeout(2 * ARCHIVE_TIMEOUT);
     let conn = harness.connect();
     let (call, ..) = harness.ready(BACKUP);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     for _ in 0..4 {
         assert!(harness.is_waiting(call));
         let progress = Input::Message {
@@ -507,7 +507,7 @@ fn archive_timeout_limits_backup() {
             message: Box::new(Ok(reply_message(id, ReplyBody::RequestProgress))),
         };
         harness.engine.input(harness.time(), progress);
-        harness.quiet(conn, ARCHIVE_TIMEOUT / 4);
+        harness.advance_collecting(conn, ARCHIVE_TIMEOUT / 4);
     }
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert!(error.message.contains("archive timeout"), "{error}");
@@ -526,11 +526,11 @@ fn status_is_reported_at_once() {
             for (fully_sent, kind) in [(false, ErrorKind::Rejected), (true, ErrorKind::Uncertain)] {
                 let (mut harness, _) = Harness::connected();
                 let (call, ..) = harness.ready(query);
-                let (step, _) = harness.step();
+                let (step, _) = harness.expect_step();
                 harness.ends(step, ended_with(code, fully_sent));
                 let error = harness.fails(call, kind);
                 assert!(error.message.contains(name), "{error}");
-                harness.pass(RETRY_TIMEOUT);
+                harness.advance(RETRY_TIMEOUT);
                 assert!(harness.steps.is_empty());
             }
         }
@@ -543,7 +543,7 @@ fn only_recorded_failure_settles_restore_in_doubt() {
     for origin in [OutcomeOrigin::Executed, OutcomeOrigin::Recovered] {
         let (mut harness, _) = Harness::connected();
         let (call, _, reference) = harness.ready(RESTORE);
-        let (step, _) = harness.step();
+        let (step, _) = harness.expect_step();
         harness.ends(step, lost_transfer(true));
         let (step, _) = harness.next_step();
         let failed = outcome(&reference, origin, CommandDisposition::RequestFailed, "no");
@@ -563,9 +563,9 @@ fn holders_that_name_each_other_are_not_followed_in_a_loop() {
     let (mut harness, conn) = Harness::connected();
     harness.backed_up(conn);
     let elsewhere = ArchiveEnd::StoredElsewhere(endpoints("other", Some("http://b:2")));
-    let (step, _) = harness.step();
+    let (step, _) = harness.expect_step();
     harness.ends(step, elsewhere.clone());
-    let (step, action) = harness.step();
+    let (step, action) = harness.expect_step();
     assert!(matches!(action, ArchiveStep::Download { origin, .. } if origin.host == "b"));
     harness.ends(step, elsewhere);
     assert!(harness.steps.is_empty());

@@ -65,7 +65,7 @@ fn assert_forgotten(harness: &mut Harness, conn: ConnId) {
         .all(|event| event.kind != ClockEventKind::Interrupted));
     harness.suggest("S");
     let conn = harness.reconnected();
-    harness.pass(20 * MS);
+    harness.advance(20 * MS);
     for message in harness.all_sent(conn) {
         assert!(
             matches!(message.request, ClientRequest::SuggestRequest(_)),
@@ -80,7 +80,7 @@ fn attach_provides_clock_before_events() {
     let (mut harness, conn) = Harness::connected();
     assert!(harness.engine.domain_clock("d").is_none());
     let (call, ..) = harness.execute("  attach  domain clock ");
-    let (id, domain) = harness.clock_attach(conn);
+    let (id, domain) = harness.expect_clock_attach(conn);
     assert_eq!(domain, "d");
     assert!(harness.engine.domain_clock("d").is_none());
     harness.reply(conn, id, clock_attached("d", clock(7, paced())));
@@ -98,23 +98,23 @@ fn attach_provides_clock_before_events() {
 fn wrong_domain_in_attach_reply_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("ATTACH DOMAIN CLOCK;");
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, id, clock_attached("e", clock(7, paced())));
     assert!(harness.is_reset(conn));
     assert!(harness.engine.domain_clock("e").is_none());
     let conn = harness.reconnected();
-    let (id, domain) = harness.clock_attach(conn);
+    let (id, domain) = harness.expect_clock_attach(conn);
     assert_eq!(domain, "d");
     harness.reply(conn, id, clock_attached("d", clock(7, paced())));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     // The same applies to an automatic reattach.
     let (conn, _) = reconnect(&mut harness, conn);
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, id, clock_attached("e", clock(8, paced())));
     assert!(harness.is_reset(conn));
     assert!(harness.engine.domain_clock("e").is_none());
     let conn = harness.reconnected();
-    assert_eq!(harness.clock_attach(conn).1, "d");
+    assert_eq!(harness.expect_clock_attach(conn).1, "d");
 }
 
 // rule: K-1
@@ -135,7 +135,7 @@ fn refused_attach_fails() {
     for refusal in [clock_domain_not_found("d"), clock_attach_failed("not now")] {
         let (mut harness, conn) = Harness::connected();
         let (call, ..) = harness.execute(ATTACH);
-        let (id, _) = harness.clock_attach(conn);
+        let (id, _) = harness.expect_clock_attach(conn);
         harness.reply(conn, id, refusal);
         let outcome = harness.outcome(call);
         assert_eq!(outcome.disposition, Disposition::Failed);
@@ -154,7 +154,7 @@ fn duplicate_attach_fails() {
     let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(ATTACH);
     if harness.is_waiting(call) {
-        let (id, _) = harness.clock_attach(conn);
+        let (id, _) = harness.expect_clock_attach(conn);
         harness.reply(conn, id, clock_already_attached("d"));
     }
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
@@ -170,7 +170,7 @@ fn detach_discards_clock() {
         let (mut harness, conn) = harness_with_clock();
         harness.frame(conn, clock_ticked("d", 7, 1));
         let (call, ..) = harness.execute(DETACH);
-        let (id, domain) = harness.clock_detach(conn);
+        let (id, domain) = harness.expect_clock_detach(conn);
         assert_eq!(domain, "d");
         harness.frame(conn, clock_ticked("d", 7, 2));
         harness.reply(conn, id, answer);
@@ -188,13 +188,13 @@ fn detach_discards_clock() {
 fn failed_detach_keeps_clock() {
     let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
-    let (id, _) = harness.clock_detach(conn);
+    let (id, _) = harness.expect_clock_detach(conn);
     harness.reply(conn, id, clock_detach_failed("no"));
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
     harness.frame(conn, clock_ticked("d", 7, 1));
     assert_eq!(expect_tick(&harness.clock_event()), (7, 1));
     let (conn, _) = reconnect(&mut harness, conn);
-    assert_eq!(harness.clock_attach(conn).1, "d");
+    assert_eq!(harness.expect_clock_attach(conn).1, "d");
 }
 
 // rule: K-1, C-9
@@ -206,7 +206,7 @@ fn cancelled_attach_has_no_effect() {
     ] {
         let (mut harness, conn) = Harness::connected();
         let (call, ..) = harness.execute(ATTACH);
-        let (id, _) = harness.clock_attach(conn);
+        let (id, _) = harness.expect_clock_attach(conn);
         harness.reply(conn, id, cancelled(stage));
         harness.fails(call, ErrorKind::Cancelled);
         assert!(harness.engine.domain_clock("d").is_none());
@@ -225,7 +225,7 @@ fn detach_cancelled_after_admission_succeeds() {
     ] {
         let (mut harness, conn) = harness_with_clock();
         let (call, ..) = harness.execute(DETACH);
-        let (id, _) = harness.clock_detach(conn);
+        let (id, _) = harness.expect_clock_detach(conn);
         harness.reply(conn, id, cancelled(stage));
         let _ = harness.result(call);
         assert_eq!(harness.engine.domain_clock("d").is_some(), follows);
@@ -243,7 +243,7 @@ fn detach_cancelled_after_admission_succeeds() {
 fn no_reattach_during_detach() {
     let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
-    harness.clock_detach(conn);
+    harness.expect_clock_detach(conn);
     harness.lose(conn);
     harness.suggest("S");
     let conn = harness.reconnected();
@@ -260,7 +260,7 @@ fn no_reattach_during_detach() {
                 other => panic!("{other:?}"),
             }
         }
-        harness.pass(100 * MS);
+        harness.advance(100 * MS);
     }
     assert!(reply_count <= 1);
     assert!(!harness.is_waiting(call));
@@ -274,7 +274,7 @@ fn no_reattach_during_detach() {
 fn detach_stops_reattach_retries() {
     let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, id, clock_attach_failed("not now"));
     let event = read(&mut harness, reader);
     assert!(matches!(
@@ -282,14 +282,14 @@ fn detach_stops_reattach_retries() {
         ClockEventKind::RestorationFailed { .. }
     ));
     let (call, ..) = harness.execute(DETACH);
-    harness.pass(5 * SEC);
+    harness.advance(5 * SEC);
     if harness.is_waiting(call) {
-        let (id, _) = harness.clock_detach(conn);
+        let (id, _) = harness.expect_clock_detach(conn);
         harness.sends_nothing(conn);
         harness.reply(conn, id, clock_not_attached("d"));
     }
     harness.outcome(call);
-    harness.pass(60 * SEC);
+    harness.advance(60 * SEC);
     for message in harness.all_sent(conn) {
         assert_eq!(message.request, ClientRequest::ListDomainsRequest);
         harness.reply(conn, message.request_id, domain_list(&["d"]));
@@ -303,9 +303,9 @@ fn detach_stops_reattach_retries() {
 fn detach_follows_pending_attach() {
     let (mut harness, conn) = harness_with_clock();
     let (conn, _) = reconnect(&mut harness, conn);
-    let (attach, _) = harness.clock_attach(conn);
+    let (attach, _) = harness.expect_clock_attach(conn);
     let (call, ..) = harness.execute(DETACH);
-    let (detach, _) = harness.clock_detach(conn);
+    let (detach, _) = harness.expect_clock_detach(conn);
     harness.reply(conn, attach, clock_attached("d", clock(7, paced())));
     harness.reply(conn, detach, clock_detached("d"));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
@@ -323,7 +323,7 @@ fn detach_follows_pending_attach() {
 fn unattached_domain_frames_are_ignored() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute(ATTACH);
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     // Before the reply nothing is followed.
     harness.frame(conn, clock_observed("d", clock(9, paced())));
     harness.frame(conn, clock_ticked("d", 9, 5));
@@ -574,7 +574,7 @@ fn reconnect_reports_gap_then_state() {
     assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
     let reader = harness.call(Call::NextClockEvent);
     let conn = harness.reconnected();
-    let (id, domain) = harness.clock_attach(conn);
+    let (id, domain) = harness.expect_clock_attach(conn);
     assert_eq!(domain, "d");
     harness.frame(conn, clock_ticked("d", 7, 20));
     assert!(harness.is_waiting(reader), "nothing before its reply");
@@ -601,7 +601,7 @@ fn restores_clocks_first() {
     harness.outcome(call);
     harness.follow(conn, "e", clock(1, paced()));
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
     let mut request_order = Vec::new();
@@ -624,7 +624,7 @@ fn restores_clocks_first() {
         }
     }
     if request_order.len() == 3 {
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         request_order.push("command".into());
         harness.reply(conn, id, completed(&reference));
     }
@@ -640,7 +640,7 @@ fn already_attached_keeps_attachment() {
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
     let (conn, reader) = reconnect(&mut harness, conn);
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, id, clock_already_attached("d"));
     let read_now = harness.engine.domain_clock("d").unwrap();
     assert_eq!((read_now.clock, read_now.tick), (clock(7, paced()), None));
@@ -662,7 +662,7 @@ fn already_attached_keeps_attachment() {
 fn missing_domain_ends_attachment() {
     let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, id, clock_domain_not_found("d"));
     assert_eq!(
         read(&mut harness, reader).kind,
@@ -689,7 +689,7 @@ fn refused_reattach_is_reported_and_retried() {
                 ));
                 break message.request_id;
             }
-            harness.pass(10 * MS);
+            harness.advance(10 * MS);
             assert!(harness.now - since < 120 * SEC);
         };
         waits.push(harness.now - since);
@@ -723,7 +723,7 @@ impl Harness {
                 assert_eq!(current_tick_id(self), Some(1));
                 return;
             }
-            self.pass(20 * MS);
+            self.advance(20 * MS);
         }
         panic!("never again");
     }
@@ -734,13 +734,13 @@ impl Harness {
 fn unanswered_restoration_ends_its_session() {
     let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
-    harness.clock_attach(conn);
-    harness.pass(REQUEST_TIMEOUT + SEC);
+    harness.expect_clock_attach(conn);
+    harness.advance(REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
     // A reader opens the next session rather than wait for the transport to fail.
     let mut reader = reader;
     let conn = harness.reconnected();
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, id, clock_attached("d", clock(8, paced())));
     for _ in 0..3 {
         let event = read(&mut harness, reader);
@@ -771,7 +771,7 @@ fn redirect_moves_clock_without_gap() {
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
     let (next, ..) = redirect_to_b(&mut harness, conn);
-    let (id, _) = harness.clock_attach(next);
+    let (id, _) = harness.expect_clock_attach(next);
     // The retired connection still delivers events.
     harness.frame(conn, clock_ticked("d", 7, 11));
     assert_eq!(expect_tick(&harness.clock_event()), (7, 11));
@@ -818,7 +818,7 @@ fn change_during_redirect_is_reported() {
         harness.frame(conn, clock_ticked("d", 7, 10));
         harness.clock_event();
         let (next, ..) = redirect_to_b(&mut harness, conn);
-        let (id, _) = harness.clock_attach(next);
+        let (id, _) = harness.expect_clock_attach(next);
         harness.reply(next, id, clock_attached("d", state.clone()));
         let events = harness.clock_events();
         assert_eq!(events.len(), 1, "{events:?}");
@@ -838,7 +838,7 @@ fn stale_reattach_reply_is_ignored() {
         harness.frame(conn, clock_ticked("d", 7, 10));
         harness.clock_event();
         let (next, ..) = redirect_to_b(&mut harness, conn);
-        let (id, _) = harness.clock_attach(next);
+        let (id, _) = harness.expect_clock_attach(next);
         // This state overtakes the older reply on the other connection.
         harness.frame(conn, clock_observed("d", state.clone()));
         assert_eq!(*expect_state(&harness.clock_event()), state);
@@ -864,7 +864,7 @@ fn stale_reattach_reply_is_ignored() {
 fn redirect_during_detach_attaches_nothing() {
     let (mut harness, conn) = harness_with_clock();
     let (detach, ..) = harness.execute(DETACH);
-    let (id, _) = harness.clock_detach(conn);
+    let (id, _) = harness.expect_clock_detach(conn);
     let (next, _) = {
         harness.frame(
             conn,
@@ -876,7 +876,7 @@ fn redirect_during_detach_attaches_nothing() {
         harness.reopened()
     };
     harness.greet(next);
-    harness.pass(20 * MS);
+    harness.advance(20 * MS);
     for message in harness.all_sent(next) {
         match message.request {
             ClientRequest::SuggestRequest(_) => {}
@@ -895,11 +895,11 @@ fn redirect_during_detach_attaches_nothing() {
 fn attach_is_retried_after_loss() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute(ATTACH);
-    harness.clock_attach(conn);
+    harness.expect_clock_attach(conn);
     harness.lose(conn);
     assert!(harness.is_waiting(call));
     let conn = harness.reconnected();
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.sends_nothing(conn);
     harness.reply(conn, id, clock_attached("d", clock(7, paced())));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
@@ -918,7 +918,7 @@ fn stopped_attach_is_recovered() {
         for cancels in [false, true] {
             let (mut harness, conn) = Harness::connected();
             let (call, execution, _) = harness.execute(ATTACH);
-            let (id, _) = harness.clock_attach(conn);
+            let (id, _) = harness.expect_clock_attach(conn);
             harness.stop(call, reason);
             harness.fails(call, kind);
             let reconnect = harness.call(Call::Execute(execution));
@@ -955,7 +955,7 @@ fn stopped_attach_is_recovered() {
                         other => panic!("{other:?}"),
                     }
                 }
-                harness.pass(100 * MS);
+                harness.advance(100 * MS);
             }
             if !attached {
                 // It never asked for a cancellation: the first attach is answered late.
@@ -996,7 +996,7 @@ fn clocks_of_two_domains_do_not_mix() {
     );
     // A detach of the selected one leaves the other.
     let (call, ..) = harness.execute(DETACH);
-    let (id, domain) = harness.clock_detach(conn);
+    let (id, domain) = harness.expect_clock_detach(conn);
     assert_eq!(domain, "e");
     harness.reply(conn, id, clock_detached("e"));
     harness.outcome(call);
@@ -1030,7 +1030,7 @@ fn gaps_are_coalesced() {
         harness.lose(conn);
         harness.suggest("S");
         conn = harness.reconnected();
-        let (id, _) = harness.clock_attach(conn);
+        let (id, _) = harness.expect_clock_attach(conn);
         harness.all_sent(conn);
         harness.reply(conn, id, clock_attached("d", clock(8 + round, paced())));
         harness.frame(conn, clock_ticked("d", 8 + round, 1));
@@ -1124,10 +1124,10 @@ fn projection_rounding() {
     assert_eq!(paced_as(1, 0, 0, 0, 0.3).logical_time_at(10), Ok(3));
     let even = paced_as(second, 0, 100, 50, 1.0);
     assert_eq!(even.logical_time_at(i64::MIN), Ok(100), "never before");
-    let at = 50 + 3_500_000_000;
-    assert_eq!(even.logical_time_at(at), Ok(100 + 3_500_000_000));
+    let time = 50 + 3_500_000_000;
+    assert_eq!(even.logical_time_at(time), Ok(100 + 3_500_000_000));
     assert_eq!(
-        even.admission_window(at),
+        even.admission_window(time),
         Ok(Some((100, 100 + 3 * 1_000_000_000)))
     );
     assert_eq!(
@@ -1379,7 +1379,7 @@ proptest! {
                 Step::Restored { .. } | Step::AlreadyAttached | Step::Refused
                     if !model.attached => {
                     let attach = loop {
-                        let sent_messages = harness.quiet(conn, 100 * MS);
+                        let sent_messages = harness.advance_collecting(conn, 100 * MS);
                         let attach = sent_messages.iter().find(|message| {
                             matches!(message.request, ClientRequest::AttachDomainClockRequest(_))
                         });
@@ -1429,16 +1429,20 @@ proptest! {
 fn new_connection_skips_reattach_backoff() {
     let (mut harness, conn) = harness_with_clock();
     let (conn, _) = reconnect(&mut harness, conn);
-    let (id, _) = harness.clock_attach(conn);
+    let (id, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, id, clock_attach_failed("not now"));
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
     harness.reply(conn, id, redirect(&reference, leader));
     let (next, _) = harness.opened();
     harness.greet(next);
-    assert_eq!(harness.clock_attach(next).1, "d", "ahead of the command");
-    let (id, _) = harness.command(next);
+    assert_eq!(
+        harness.expect_clock_attach(next).1,
+        "d",
+        "ahead of the command"
+    );
+    let (id, _) = harness.expect_command(next);
     harness.reply(next, id, completed(&reference));
     harness.outcome(call);
 }
@@ -1450,7 +1454,7 @@ fn refused_attach_after_redirect_is_gap() {
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
     let (next, ..) = redirect_to_b(&mut harness, conn);
-    let (id, _) = harness.clock_attach(next);
+    let (id, _) = harness.expect_clock_attach(next);
     harness.reply(next, id, clock_attach_failed("not now"));
     let kinds: Vec<_> = harness.clock_events().into_iter().map(|e| e.kind).collect();
     assert!(matches!(
@@ -1470,15 +1474,15 @@ fn refused_attach_after_redirect_is_gap() {
 fn attach_waits_for_abandoned_detach() {
     let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
-    let (detach, _) = harness.clock_detach(conn);
+    let (detach, _) = harness.expect_clock_detach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.all_sent(conn);
     let (call, ..) = harness.execute(ATTACH);
-    harness.pass(SEC);
+    harness.advance(SEC);
     harness.sends_nothing(conn);
     harness.reply(conn, detach, clock_detached("d"));
-    let (attach, _) = harness.clock_attach(conn);
+    let (attach, _) = harness.expect_clock_attach(conn);
     harness.reply(conn, attach, clock_attached("d", clock(7, paced())));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     assert!(harness.engine.domain_clock("d").is_some());
@@ -1489,7 +1493,7 @@ fn attach_waits_for_abandoned_detach() {
 fn abandoned_attach_reports_state() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute(ATTACH);
-    let (attach_id, _) = harness.clock_attach(conn);
+    let (attach_id, _) = harness.expect_clock_attach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, attach_id, clock_attached("d", clock(8, paced())));
@@ -1503,9 +1507,9 @@ fn abandoned_attach_reports_state() {
 fn abandoned_attach_reports_restored_state() {
     let (mut harness, conn) = harness_with_clock();
     let (conn, reader) = reconnect(&mut harness, conn);
-    let (restore_id, _) = harness.clock_attach(conn);
+    let (restore_id, _) = harness.expect_clock_attach(conn);
     let (call, ..) = harness.execute(ATTACH);
-    let (attach_id, _) = harness.clock_attach(conn);
+    let (attach_id, _) = harness.expect_clock_attach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, restore_id, clock_attach_failed("not now"));
@@ -1534,14 +1538,14 @@ fn late_attach_reply_on_retired_exchange_is_ignored() {
         harness.frame(first, clock_ticked("d", 7, 10));
         harness.clock_event();
         let (second, call, reference) = redirect_to_b(&mut harness, first);
-        let (left, _) = harness.clock_attach(second);
+        let (left, _) = harness.expect_clock_attach(second);
         // The command is redirected once more, ahead of that answer.
-        let (id, _) = harness.command(second);
+        let (id, _) = harness.expect_command(second);
         let leader = Some(endpoints("c", Some("http://c:3")));
         harness.reply(second, id, redirect(&reference, leader));
         let (third, _) = harness.opened();
         harness.greet(third);
-        let (attach, _) = harness.clock_attach(third);
+        let (attach, _) = harness.expect_clock_attach(third);
         harness.reply(second, left, late_reply.clone());
         harness.frame(second, clock_observed("d", clock(9, paced())));
         harness.frame(second, clock_ticked("d", 9, 50));
@@ -1564,7 +1568,7 @@ fn late_attach_reply_on_retired_exchange_is_ignored() {
             "{late_reply:?}"
         );
         assert!(harness.is_reset(first) && harness.is_reset(second));
-        harness.pass(5 * SEC);
+        harness.advance(5 * SEC);
         harness.complete(third, call, &reference);
         harness.sends_nothing(third);
     }
@@ -1576,26 +1580,26 @@ fn detach_waits_for_attach_on_retired_exchange() {
     for attached in [true, false] {
         let (mut harness, conn) = Harness::connected();
         let (call, ..) = harness.execute(ATTACH);
-        let (attach_id, _) = harness.clock_attach(conn);
+        let (attach_id, _) = harness.expect_clock_attach(conn);
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
         let (next, call, reference) = redirect_to_b(&mut harness, conn);
         harness.complete(next, call, &reference);
         let (detach, ..) = harness.execute(DETACH);
-        harness.pass(SEC);
+        harness.advance(SEC);
         harness.sends_nothing(next);
         assert!(harness.is_waiting(detach), "the attach is still in flight");
         if attached {
             harness.reply(conn, attach_id, clock_attached("d", clock(7, paced())));
             // The reattach precedes the detach.
-            let (reattach_id, _) = harness.clock_attach(next);
-            let (id, _) = harness.clock_detach(next);
+            let (reattach_id, _) = harness.expect_clock_attach(next);
+            let (id, _) = harness.expect_clock_detach(next);
             harness.reply(next, reattach_id, clock_attached("d", clock(7, paced())));
             harness.reply(next, id, clock_detached("d"));
             assert_eq!(harness.outcome(detach).disposition, Disposition::Completed);
         } else {
             harness.reply(conn, attach_id, clock_attach_failed("not now"));
-            let (id, _) = harness.clock_detach(next);
+            let (id, _) = harness.expect_clock_detach(next);
             harness.reply(next, id, clock_not_attached("d"));
             assert_eq!(harness.outcome(detach).disposition, Disposition::Failed);
         }
@@ -1616,22 +1620,22 @@ fn attach_waits_for_detach_on_retired_exchange() {
     for reconnect in [ATTACH, DETACH] {
         let (mut harness, conn) = harness_with_clock();
         let (call, ..) = harness.execute(DETACH);
-        let (detach, _) = harness.clock_detach(conn);
+        let (detach, _) = harness.expect_clock_detach(conn);
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
         let (next, call, reference) = redirect_to_b(&mut harness, conn);
         harness.complete(next, call, &reference);
         let (call, ..) = harness.execute(reconnect);
-        harness.pass(SEC);
+        harness.advance(SEC);
         harness.sends_nothing(next);
         assert!(harness.is_waiting(call), "{reconnect}");
         harness.reply(conn, detach, clock_detached("d"));
         let follows = reconnect == ATTACH;
         if follows {
-            let (id, _) = harness.clock_attach(next);
+            let (id, _) = harness.expect_clock_attach(next);
             harness.reply(next, id, clock_attached("d", clock(8, paced())));
         } else {
-            let (id, _) = harness.clock_detach(next);
+            let (id, _) = harness.expect_clock_detach(next);
             harness.reply(next, id, clock_not_attached("d"));
         }
         let disposition = harness.outcome(call).disposition;
@@ -1652,7 +1656,7 @@ fn attach_waits_for_detach_on_retired_exchange() {
 fn other_domain_does_not_wait_for_retired_exchange() {
     let (mut harness, conn) = harness_with_clock();
     let (call, ..) = harness.execute(DETACH);
-    harness.clock_detach(conn);
+    harness.expect_clock_detach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     let (next, call, reference) = redirect_to_b(&mut harness, conn);
@@ -1711,7 +1715,7 @@ fn reader_ends_with_attachment() {
         harness.frame(conn, clock_ticked("d", 7, 1));
         if detached {
             let (detach, ..) = harness.execute(DETACH);
-            let (id, _) = harness.clock_detach(conn);
+            let (id, _) = harness.expect_clock_detach(conn);
             harness.reply(conn, id, clock_detached("d"));
             harness.outcome(detach);
         } else {
@@ -1759,12 +1763,12 @@ fn time_reached(harness: &mut Harness, sleeper: CallId) -> bool {
 fn sleep_ends_at_target() {
     let (mut harness, conn) = harness_with_clock();
     let sleeper = sleep(&mut harness, 5 * SEC);
-    harness.pass(5 * SEC - MS);
+    harness.advance(5 * SEC - MS);
     // Ticks and the same clock again change nothing.
     harness.frame(conn, clock_ticked("d", 7, 1));
     harness.frame(conn, clock_observed("d", clock(7, paced())));
     assert!(harness.is_waiting(sleeper));
-    harness.pass(MS);
+    harness.advance(MS);
     assert!(time_reached(&mut harness, sleeper));
     let past = sleep(&mut harness, 0);
     assert!(time_reached(&mut harness, past));
@@ -1804,7 +1808,7 @@ fn sleep_waits_for_lost_clock() {
         let sleeper = sleep(&mut harness, 0);
         assert!(harness.is_waiting(sleeper));
         let conn = harness.reconnected();
-        let (id, _) = harness.clock_attach(conn);
+        let (id, _) = harness.expect_clock_attach(conn);
         harness.reply(conn, id, clock_attached("d", clock(generation, paced())));
         assert_eq!(time_reached(&mut harness, sleeper), generation == 7);
     }

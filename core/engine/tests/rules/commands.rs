@@ -16,13 +16,13 @@ fn reference_is_uuid_v7_of_prepare_time() {
     let (mut harness, conn) = Harness::connected();
     let mut seen_references = Vec::new();
     for _ in 0..5 {
-        harness.pass(7 * MS);
+        harness.advance(7 * MS);
         let millis = EPOCH + harness.now / MS;
         let (call, _, reference) = harness.execute(CREATE);
         assert_uuid_v7(&reference);
         let hex: String = reference.chars().filter(|c| *c != '-').collect();
         assert_eq!(u64::from_str_radix(&hex[..12], 16).unwrap(), millis);
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         assert_eq!(command.execution_reference, reference);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
@@ -36,7 +36,7 @@ fn reference_is_uuid_v7_of_prepare_time() {
 fn lost_command_is_retried_unchanged() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("  CREATE SCHEMA a (b I64) ; // as it is");
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     assert_eq!(first.query, "  CREATE SCHEMA a (b I64) ; // as it is");
     assert_eq!(first.domain.as_deref(), Some("d"));
     assert_eq!(first.expected_transaction_position, None);
@@ -46,13 +46,13 @@ fn lost_command_is_retried_unchanged() {
         harness.lose(conn);
         assert!(harness.is_waiting(call));
         conn = harness.reconnected();
-        let (_, resent_request) = harness.command(conn);
+        let (_, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, first);
         harness.sends_nothing(conn);
     }
     harness.lose(conn);
     conn = harness.reconnected();
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, completed(&reference));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
@@ -62,7 +62,7 @@ fn lost_command_is_retried_unchanged() {
 fn outcome_is_stable() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let second = harness.call(Call::Execute(execution));
     harness.reply(conn, id, completed(&reference));
     let outcome = harness.outcome(call);
@@ -81,14 +81,14 @@ fn outcome_is_stable() {
 fn wrong_reference_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     let suggest = harness.suggest("S");
     harness.reply(conn, id, completed("018bcfe5-0000-7000-8000-000000000000"));
     assert!(harness.is_reset(conn));
     harness.fails(suggest, ErrorKind::Protocol);
     assert!(harness.is_waiting(call), "a violation ends no execute");
     let conn = harness.reconnected();
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, command);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
@@ -134,12 +134,12 @@ fn terminal_dispositions_are_not_retried() {
             Disposition::PreviewStale,
         ),
     ];
-    for (wire, expected) in cases {
+    for (open_id, expected) in cases {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute(CREATE);
-        let (id, _) = harness.command(conn);
-        let existed = matches!(wire, CommandDisposition::CommandCompleted(_));
-        let mut body = outcome(&reference, OutcomeOrigin::Executed, wire, "what it says");
+        let (id, _) = harness.expect_command(conn);
+        let existed = matches!(open_id, CommandDisposition::CommandCompleted(_));
+        let mut body = outcome(&reference, OutcomeOrigin::Executed, open_id, "what it says");
         if let ReplyBody::CommandOutcome(outcome) = &mut body {
             outcome.diagnostics.push(Diagnostic {
                 message: "here".into(),
@@ -154,7 +154,7 @@ fn terminal_dispositions_are_not_retried() {
         assert_eq!(outcome.already_existed, existed);
         assert_eq!(outcome.diagnostics.len(), 1);
         assert!(!outcome.decided_locally);
-        harness.pass(60 * SEC);
+        harness.advance(60 * SEC);
         harness.sends_nothing(conn);
         let retry = harness.call(Call::Execute(execution));
         assert_eq!(harness.outcome(retry), outcome);
@@ -167,7 +167,7 @@ fn terminal_dispositions_are_not_retried() {
 fn unknown_outcome_is_retried() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
-    let (mut id, first) = harness.command(conn);
+    let (mut id, first) = harness.expect_command(conn);
     let mut waits = Vec::new();
     for _ in 0..6 {
         harness.reply(conn, id, unknown(&reference));
@@ -175,7 +175,7 @@ fn unknown_outcome_is_retried() {
         harness.sends_nothing(conn);
         let since = harness.now;
         loop {
-            harness.pass(10 * MS);
+            harness.advance(10 * MS);
             if let Some(message) = harness.all_sent(conn).pop() {
                 let ClientRequest::CommandRequest(command) = message.request else {
                     panic!()
@@ -204,7 +204,7 @@ fn unknown_outcome_times_out_as_uncertain() {
         for message in harness.all_sent(conn) {
             harness.reply(conn, message.request_id, unknown(&reference));
         }
-        harness.pass(100 * MS);
+        harness.advance(100 * MS);
         assert!(harness.now - start < 2 * RETRY_TIMEOUT);
     }
     let error = harness.fails(call, ErrorKind::Uncertain);
@@ -218,7 +218,7 @@ fn unknown_outcome_times_out_as_uncertain() {
 fn reports_each_statement() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let mut body = outcome(
         &reference,
         OutcomeOrigin::Recovered,
@@ -269,7 +269,7 @@ fn recovered_outcome_is_reported() {
     for origin in [OutcomeOrigin::Executed, OutcomeOrigin::Recovered] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         harness.reply(
             conn,
             id,
@@ -292,7 +292,7 @@ fn recovered_outcome_is_reported() {
 fn deadline_after_send_is_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     // No server comes back.
     let start = harness.now;
@@ -307,7 +307,7 @@ fn deadline_after_send_is_uncertain() {
     assert_eq!(error.reference.as_deref(), Some(&*reference));
     let retry = harness.call(Call::Execute(execution));
     let conn = harness.reconnected();
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(retry);
@@ -361,7 +361,7 @@ fn queue_time_counts_against_deadline() {
             );
             harness.reply(conn, message.request_id, unknown(&reference));
         }
-        harness.pass(50 * MS);
+        harness.advance(50 * MS);
         assert!(harness.now - start <= RETRY_TIMEOUT + SEC);
     }
     harness.fails(first, ErrorKind::Uncertain);
@@ -374,12 +374,12 @@ fn commands_run_one_at_time_in_order() {
     let (mut harness, conn) = Harness::connected();
     let (first, _, one) = harness.execute(CREATE);
     let (second, _, two) = harness.execute("SHOW CLUSTER STATUS;");
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.execution_reference, one);
     harness.sends_nothing(conn);
     harness.reply(conn, id, completed(&one));
     harness.outcome(first);
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.execution_reference, two);
     harness.reply(conn, id, completed(&two));
     harness.outcome(second);
@@ -394,7 +394,7 @@ fn stopped_command_may_have_happened() {
     ] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
-        harness.command(conn);
+        harness.expect_command(conn);
         harness.stop(call, reason);
         let error = harness.fails(call, kind);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
@@ -412,7 +412,7 @@ fn domain_is_fixed_at_prepare() {
     let conn = harness.connect();
     let run = |harness: &mut Harness, query: &str| {
         let (call, _, reference) = harness.execute(query);
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
         command.domain
@@ -426,7 +426,7 @@ fn domain_is_fixed_at_prepare() {
     harness.sends_nothing(conn);
     assert_eq!(run(&mut harness, CREATE).as_deref(), Some("orders"));
     let call = harness.call(Call::Execute(early_execution));
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.domain, None, "prepared before");
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
@@ -434,7 +434,7 @@ fn domain_is_fixed_at_prepare() {
     harness.lose(conn);
     let (call, _, reference) = harness.execute(CREATE);
     let conn = harness.reconnected();
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.domain.as_deref(), Some("orders"));
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
@@ -483,7 +483,7 @@ fn statement_boundaries() {
         "SHOW TRANSACTIONS",
     ] {
         let (call, _, reference) = harness.execute(query);
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         assert_eq!(command.query, query);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
@@ -501,7 +501,7 @@ fn list_domains_uses_dedicated_request() {
     {
         let (mut harness, conn) = Harness::connected();
         let (call, ..) = harness.execute("LIST DOMAINS;");
-        let message = harness.sent(conn);
+        let message = harness.expect_sent(conn);
         assert_eq!(message.request, ClientRequest::ListDomainsRequest);
         let body = domain_list(&["first", "second"]);
         let message = reply_message(message.request_id, body);
@@ -523,7 +523,7 @@ fn list_domains_uses_dedicated_request() {
 fn released_execution_may_still_be_running() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.engine.release(execution);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
@@ -535,7 +535,7 @@ fn outcome_wins_over_deadline() {
     for has_second_call in [false, true] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         let second_call = has_second_call.then(|| harness.call(Call::Execute(execution)));
         // Simulate a suspended process.
         harness.now += RETRY_TIMEOUT;
@@ -553,11 +553,11 @@ fn queued_command_times_out_as_unsent() {
     let conn = harness.connect();
     harness.begin(conn, "t");
     let (call, ..) = harness.execute("CREATE SCHEMA a (b I64);");
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.stop(call, Stop::Deadline);
     harness.error(call);
     let (call, ..) = harness.execute("CREATE SCHEMA c (b I64);");
-    assert!(harness.quiet(conn, 2 * SEC).is_empty());
+    assert!(harness.advance_collecting(conn, 2 * SEC).is_empty());
     let error = harness.fails(call, ErrorKind::Transport);
     assert!(error.message.contains("was not sent"), "{error:?}");
     assert!(error.message.contains("earlier requests"), "{error:?}");

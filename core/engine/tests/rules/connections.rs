@@ -44,7 +44,7 @@ fn connect_completes_on_leadership_message() {
     let mut harness = Harness::new(&["http://a:1"]);
     let call = harness.call(Call::Connect);
     let (conn, _) = harness.opened();
-    harness.pass(SEC);
+    harness.advance(SEC);
     assert!(harness.is_waiting(call));
     harness.frame(conn, leadership(Leadership::LeaderUnknown));
     assert!(matches!(harness.result(call), Ok(CallResult::Connected)));
@@ -61,9 +61,9 @@ fn silent_server_times_out() {
     let mut harness = Harness::new(&["http://a:1"]);
     let call = harness.call(Call::Connect);
     let (conn, _) = harness.opened();
-    harness.pass(10 * SEC - MS);
+    harness.advance(10 * SEC - MS);
     assert!(harness.is_waiting(call));
-    harness.pass(2 * MS);
+    harness.advance(2 * MS);
     assert!(harness.is_reset(conn));
     harness.fails(call, ErrorKind::Connect);
 }
@@ -76,14 +76,14 @@ fn connect_timeout_names_pending_server() {
     let mut harness = Harness::new(&seeds);
     let call = harness.call(Call::Connect);
     let (first, _) = harness.opened();
-    harness.pass(3 * SEC);
+    harness.advance(3 * SEC);
     harness.close(first, connection_refused());
     let mut last = String::new();
     while harness.is_waiting(call) {
         if harness.will_open() {
             last = harness.opened().1;
         }
-        harness.pass(SEC);
+        harness.advance(SEC);
     }
     let error_message = harness.fails(call, ErrorKind::Connect).message;
     assert!(error_message.contains("http://a:1: "), "{error_message}");
@@ -125,7 +125,7 @@ fn refused_credentials_are_not_retried() {
     harness.close(conn, status(16));
     harness.fails(call, ErrorKind::Connect);
     harness.opens_nothing();
-    harness.pass(300 * SEC);
+    harness.advance(300 * SEC);
     harness.opens_nothing();
 }
 
@@ -134,15 +134,15 @@ fn refused_credentials_are_not_retried() {
 fn unavailable_server_is_retried() {
     let mut harness = Harness::new(&["http://a:1"]);
     let call = harness.call(Call::Connect);
-    let mut at = Vec::new();
+    let mut times = Vec::new();
     for _ in 0..5 {
         let (conn, _) = harness.reopened();
-        at.push(harness.now);
+        times.push(harness.now);
         harness.close(conn, status(14));
         assert!(harness.is_waiting(call));
         harness.opens_nothing();
     }
-    let waits: Vec<_> = at.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    let waits: Vec<_> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(waits[0] >= 20 * MS && waits[3] > waits[0], "{waits:?}");
     let (conn, _) = harness.reopened();
     harness.greet(conn);
@@ -154,7 +154,7 @@ fn unavailable_server_is_retried() {
     let start = harness.now;
     while harness.is_waiting(call) {
         if !harness.will_open() {
-            harness.pass(100 * MS);
+            harness.advance(100 * MS);
             continue;
         }
         let (conn, _) = harness.opened();
@@ -170,7 +170,7 @@ fn unavailable_server_is_retried() {
 fn refused_credentials_on_reconnect_close_session() {
     let (mut harness, conn) = Harness::connected();
     let (sent_call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     let (unsent, ..) = harness.execute("CREATE SCHEMA b (b I64);");
     let reader = harness.call(Call::NextEvent);
     harness.lose(conn);
@@ -184,7 +184,7 @@ fn refused_credentials_on_reconnect_close_session() {
     harness.fails(suggest, ErrorKind::Closed);
     let reader = harness.call(Call::NextEvent);
     harness.fails(reader, ErrorKind::Closed);
-    harness.pass(300 * SEC);
+    harness.advance(300 * SEC);
     harness.opens_nothing();
     assert_eq!(harness.engine.next_wakeup(), None);
 }
@@ -195,28 +195,28 @@ fn malformed_requests_are_not_resent() {
     for code in [11, 13] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute(CREATE);
-        let (_, command) = harness.command(conn);
+        let (_, command) = harness.expect_command(conn);
         let (waiting, _, next) = harness.execute("CREATE SCHEMA b (b I64);");
         let suggest = harness.suggest("S");
-        harness.sent(conn);
+        harness.expect_sent(conn);
         harness.close(conn, status(code));
         let error = harness.fails(call, ErrorKind::Uncertain);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
         harness.fails(suggest, ErrorKind::Transport);
         // Queued commands continue.
         let conn = harness.reconnected();
-        let (id, command_sent) = harness.command(conn);
+        let (id, command_sent) = harness.expect_command(conn);
         assert_eq!(command_sent.execution_reference, next);
         harness.reply(conn, id, completed(&next));
         harness.outcome(waiting);
-        harness.pass(30 * SEC);
+        harness.advance(30 * SEC);
         for message in harness.all_sent(conn) {
             assert_eq!(message.request, ClientRequest::ListDomainsRequest);
             harness.reply(conn, message.request_id, domain_list(&[]));
         }
         // Its host may still ask for its outcome.
         let retry = harness.call(Call::Execute(execution));
-        let (id, resent_request) = harness.command(conn);
+        let (id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(retry);
@@ -255,12 +255,12 @@ fn malformed_attach_is_not_resent() {
     for code in [11, 13] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute("ATTACH DOMAIN CLOCK;");
-        harness.clock_attach(conn);
+        harness.expect_clock_attach(conn);
         harness.close(conn, status(code));
         let error = harness.fails(call, ErrorKind::Transport);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
         // Nothing is open that a session would be needed for.
-        harness.pass(SEC);
+        harness.advance(SEC);
         harness.opens_nothing();
     }
 }
@@ -279,11 +279,11 @@ fn other_close_causes_reconnect() {
     ] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
-        let (_, command) = harness.command(conn);
+        let (_, command) = harness.expect_command(conn);
         harness.close(conn, cause.clone());
         assert!(harness.is_waiting(call), "{cause:?}");
         let conn = harness.reconnected();
-        let (id, resent_request) = harness.command(conn);
+        let (id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
@@ -295,7 +295,7 @@ fn other_close_causes_reconnect() {
 fn redirect_is_followed_and_command_repeated() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     harness.reply(
         conn,
         id,
@@ -304,11 +304,11 @@ fn redirect_is_followed_and_command_repeated() {
     let (leader, origin) = harness.opened();
     assert_eq!(origin, "http://b:2");
     harness.greet(leader);
-    let (id, resent_request) = harness.command(leader);
+    let (id, resent_request) = harness.expect_command(leader);
     assert_eq!(resent_request, command);
     harness.reply(leader, id, completed(&reference));
     harness.outcome(call);
-    harness.pass(SEC);
+    harness.advance(SEC);
     assert!(harness.is_reset(conn), "the session moved");
     harness.sends_nothing(conn);
 }
@@ -320,7 +320,7 @@ fn redirect_moves_subscriptions_before_command() {
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "t", 2);
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(
         conn,
         id,
@@ -330,13 +330,13 @@ fn redirect_moves_subscriptions_before_command() {
     harness.greet(leader);
     let mut names = Vec::new();
     for generation in [7, 8] {
-        let (id, subscribe) = harness.subscribe(leader);
+        let (id, subscribe) = harness.expect_subscribe(leader);
         let name = crate::common::invariants::subscription_name(&subscribe.statement);
         harness.reply(leader, id, opened(&name, generation, numbers()));
         harness.frame(leader, rows(&name, generation, 9, 0..1));
         names.push(name);
     }
-    let (id, _) = harness.command(leader);
+    let (id, _) = harness.expect_command(leader);
     harness.reply(leader, id, completed(&reference));
     harness.outcome(call);
     // Events of the exchange that was left are ignored.
@@ -360,7 +360,7 @@ fn leaderless_redirect_backs_off() {
     for leader in [None, Some(endpoints("b", None))] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
-        let (mut id, command) = harness.command(conn);
+        let (mut id, command) = harness.expect_command(conn);
         for _ in 0..4 {
             harness.reply(conn, id, redirect(&reference, leader.clone()));
             harness.opens_nothing();
@@ -368,7 +368,7 @@ fn leaderless_redirect_backs_off() {
             let since = harness.now;
             let mut next = Vec::new();
             while next.is_empty() {
-                harness.pass(10 * MS);
+                harness.advance(10 * MS);
                 harness.opens_nothing();
                 next = harness.all_sent(conn);
             }
@@ -395,18 +395,18 @@ fn new_leader_skips_backoff() {
         for message in harness.all_sent(conn) {
             harness.reply(conn, message.request_id, redirect(&reference, None));
         }
-        harness.pass(SEC / 2);
+        harness.advance(SEC / 2);
     }
     for message in harness.all_sent(conn) {
         harness.reply(conn, message.request_id, redirect(&reference, None));
     }
     harness.sends_nothing(conn);
     harness.frame(conn, leadership(leads_itself()));
-    harness.pass(MS);
-    let (id, _) = harness.command(conn);
+    harness.advance(MS);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, redirect(&reference, None));
     harness.frame(conn, leadership(led_by("http://b:2")));
-    harness.pass(MS);
+    harness.advance(MS);
     // Straight there, or by another redirect.
     for message in harness.all_sent(conn) {
         let leader = endpoints("b", Some("http://b:2"));
@@ -416,8 +416,8 @@ fn new_leader_skips_backoff() {
     assert_eq!(origin, "http://b:2");
     harness.greet(leader);
     // After so many redirects it may take its time.
-    harness.pass(2 * SEC);
-    let (id, _) = harness.command(leader);
+    harness.advance(2 * SEC);
+    let (id, _) = harness.expect_command(leader);
     harness.reply(leader, id, completed(&reference));
     harness.outcome(call);
 }
@@ -457,7 +457,7 @@ fn invalid_redirects_are_rate_limited() {
                 harness.greet(next);
                 conn = next;
             }
-            harness.pass(MS);
+            harness.advance(MS);
         }
         assert!(harness.is_waiting(call), "{target}");
         assert!(
@@ -498,7 +498,7 @@ fn redirect_loop_is_rate_limited() {
             harness.greet_as(conn, Leadership::LeaderUnknown);
             conns.push((conn, origin));
         }
-        harness.pass(MS);
+        harness.advance(MS);
     }
     assert!(harness.is_waiting(call));
     assert!(
@@ -525,7 +525,7 @@ fn invalid_leader_address_is_reported() {
         let conn = harness.connect();
         let (call, _, reference) = harness.execute(CREATE);
         while harness.is_waiting(call) {
-            if let Some(probe) = harness.quiet(conn, SEC).first() {
+            if let Some(probe) = harness.advance_collecting(conn, SEC).first() {
                 let id = probe.request_id;
                 harness.reply(
                     conn,
@@ -547,14 +547,14 @@ fn unreachable_leader_is_reported() {
     let conn = harness.connect();
     let (call, _, reference) = harness.execute(CREATE);
     let leader = || Some(endpoints("b", Some("http://b:2")));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, redirect(&reference, leader()));
     let (next, _) = harness.opened();
     harness.close(next, Cause::Lost("port closed".to_owned()));
     // The second attempt gets no reply before the deadline.
-    let probes = harness.quiet(conn, 2 * SEC);
+    let probes = harness.advance_collecting(conn, 2 * SEC);
     harness.reply(conn, probes[0].request_id, redirect(&reference, leader()));
-    harness.pass(8 * SEC);
+    harness.advance(8 * SEC);
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert!(
         error.message.contains("http://b:2 as the leader"),
@@ -573,16 +573,16 @@ fn https_is_never_downgraded() {
     harness.greet_as(conn, led_by("http://b:2"));
     harness.result(call).unwrap();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(
         conn,
         id,
         redirect(&reference, Some(endpoints("b", Some("http://b:2")))),
     );
     harness.opens_nothing();
-    harness.pass(2 * SEC);
+    harness.advance(2 * SEC);
     harness.opens_nothing();
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(
         conn,
         id,
@@ -591,8 +591,8 @@ fn https_is_never_downgraded() {
     let (next, origin) = harness.opened();
     assert_eq!(origin, "https://c:3");
     harness.greet(next);
-    harness.pass(2 * SEC);
-    harness.command(next);
+    harness.advance(2 * SEC);
+    harness.expect_command(next);
     harness.lose(next);
     for _ in 0..12 {
         let (conn, origin) = harness.reopened();
@@ -613,7 +613,7 @@ fn lost_session_tries_seeds_and_learned_endpoints() {
     harness.greet_as(conn, led_by("http://learned:3"));
     harness.result(call).unwrap();
     let (call, ..) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let mut dialed_origins = Vec::new();
     for _ in 0..9 {
@@ -640,7 +640,7 @@ fn learned_endpoints_are_bounded() {
     }
     harness.frame(conn, leadership(leads_itself()));
     harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let mut dialed_origins = std::collections::BTreeSet::new();
     let start = harness.now;
@@ -661,13 +661,13 @@ fn reconnect_backoff_grows_to_one_second() {
     harness.lose(conn);
     harness.events();
     let reader = harness.call(Call::NextEvent);
-    let mut at = Vec::new();
+    let mut times = Vec::new();
     for _ in 0..20 {
         let (conn, _) = harness.reopened();
-        at.push(harness.now);
+        times.push(harness.now);
         harness.close(conn, connection_refused());
     }
-    let waits: Vec<_> = at.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    let waits: Vec<_> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
     let last = *waits.last().unwrap();
     assert!(last > waits[0], "{waits:?}");
     assert!((300 * MS..=2 * SEC).contains(&last), "{waits:?}");
@@ -681,11 +681,11 @@ fn new_session_opens_subscriptions_before_commands() {
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "t", 2);
     let (call, _, reference) = harness.execute(CREATE);
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let a = harness.subscribe(conn);
-    let b = harness.subscribe(conn);
+    let a = harness.expect_subscribe(conn);
+    let b = harness.expect_subscribe(conn);
     let mut statements = vec![a.1.statement, b.1.statement];
     statements.sort();
     assert_eq!(
@@ -695,7 +695,7 @@ fn new_session_opens_subscriptions_before_commands() {
     assert_eq!(a.1.domain, "d");
     harness.reply(conn, a.0, opened("s", 5, numbers()));
     harness.reply(conn, b.0, not_opened("the relay is not ready"));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
@@ -707,24 +707,24 @@ fn silence_is_probed_and_ends_session() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let reader = harness.call(Call::NextEvent);
-    harness.pass(REQUEST_TIMEOUT - MS);
+    harness.advance(REQUEST_TIMEOUT - MS);
     harness.sends_nothing(conn);
-    harness.pass(2 * MS);
-    let probe = harness.sent(conn);
+    harness.advance(2 * MS);
+    let probe = harness.expect_sent(conn);
     assert_eq!(probe.request, ClientRequest::ListDomainsRequest);
     harness.reply(conn, probe.request_id, domain_list(&["d"]));
-    harness.pass(REQUEST_TIMEOUT / 2);
+    harness.advance(REQUEST_TIMEOUT / 2);
     harness.frame(conn, rows("s", 1, 1, 0..1));
     assert!(matches!(harness.result(reader), Ok(CallResult::Event(_))));
     let reader = harness.call(Call::NextEvent);
-    harness.pass(REQUEST_TIMEOUT - MS);
+    harness.advance(REQUEST_TIMEOUT - MS);
     harness.sends_nothing(conn);
-    harness.pass(2 * MS);
+    harness.advance(2 * MS);
     assert_eq!(
-        harness.sent(conn).request,
+        harness.expect_sent(conn).request,
         ClientRequest::ListDomainsRequest
     );
-    harness.pass(REQUEST_TIMEOUT + MS);
+    harness.advance(REQUEST_TIMEOUT + MS);
     assert!(harness.is_reset(conn), "over after another timeout");
     let event = match harness.result(reader) {
         Ok(CallResult::Event(event)) => event,
@@ -733,7 +733,7 @@ fn silence_is_probed_and_ends_session() {
     assert!(matches!(event.kind, EventKind::Interrupted { .. }));
     let reader = harness.call(Call::NextEvent);
     let conn = harness.reconnected();
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
     assert!(matches!(harness.result(reader), Ok(CallResult::Event(_))));
@@ -743,7 +743,7 @@ fn silence_is_probed_and_ends_session() {
 #[test]
 fn idle_session_is_not_probed() {
     let (mut harness, conn) = Harness::connected();
-    harness.pass(20 * REQUEST_TIMEOUT);
+    harness.advance(20 * REQUEST_TIMEOUT);
     harness.sends_nothing(conn);
     assert!(!harness.is_reset(conn));
     assert_eq!(harness.engine.next_wakeup(), None);
@@ -755,16 +755,16 @@ fn timers_never_spin() {
     // The harness panics if a timer stays due.
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.execute("CREATE SCHEMA b (b I64);");
     harness.suggest("S");
     harness.frame(conn, b"no frame of the protocol");
-    harness.pass(20 * MS);
+    harness.advance(20 * MS);
     let conn = harness.reconnected();
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, unknown(&reference));
-    harness.pass(SEC);
-    let (id, _) = harness.command(conn);
+    harness.advance(SEC);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
 }
@@ -774,7 +774,7 @@ fn timers_never_spin() {
 fn shutdown_ends_everything() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     let (queued, ..) = harness.execute("CREATE SCHEMA b (b I64);");
     let suggest = harness.suggest("S");
     let reader = harness.call(Call::NextEvent);
@@ -788,7 +788,7 @@ fn shutdown_ends_everything() {
     let late_call = harness.suggest("T");
     harness.fails(late_call, ErrorKind::Closed);
     harness.frame(conn, notice("late"));
-    harness.pass(300 * SEC);
+    harness.advance(300 * SEC);
     harness.opens_nothing();
 }
 
@@ -829,16 +829,16 @@ fn old_connection_releases_what_moved_to_the_leader() {
     harness.subscription(old, "s", 1);
     harness.follow(old, "d", stopped.clone());
     let (new, ..) = harness.redirected(old, "http://b:2");
-    let (id, name) = harness.unsubscribe(old);
+    let (id, name) = harness.expect_unsubscribe(old);
     assert_eq!(name, "s");
     harness.reply(old, id, rejected(RequestRejection::ServerBusy));
-    harness.pass(SEC);
-    assert_eq!(harness.unsubscribe(old).1, "s");
+    harness.advance(SEC);
+    assert_eq!(harness.expect_unsubscribe(old).1, "s");
     // The clock is read from the old connection until the new one has it.
     harness.sends_nothing(old);
-    let (id, _) = harness.clock_attach(new);
+    let (id, _) = harness.expect_clock_attach(new);
     harness.reply(new, id, clock_attached("d", stopped));
-    assert_eq!(harness.clock_detach(old).1, "d");
+    assert_eq!(harness.expect_clock_detach(old).1, "d");
     assert!(!harness.is_reset(old));
 }
 
@@ -847,7 +847,7 @@ fn old_connection_releases_what_moved_to_the_leader() {
 fn unreachable_leader_is_no_outage() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let leader = endpoints("n", Some("http://b:2"));
     harness.reply(conn, id, redirect(&reference, Some(leader)));
     let (attempt, _) = harness.opened();

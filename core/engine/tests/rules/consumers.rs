@@ -12,8 +12,8 @@ use crate::harness::{Harness, REQUEST_TIMEOUT};
 
 fn consuming() -> (Harness, ConnId, EndpointId, u64) {
     let (mut harness, conn) = Harness::connected();
-    let (consumer, wire) = harness.consumer(conn);
-    (harness, conn, consumer, wire)
+    let (consumer, open_id) = harness.consumer(conn);
+    (harness, conn, consumer, open_id)
 }
 
 /// Consumes the interruption and reads again. Returns the new connection and its restore request.
@@ -28,8 +28,8 @@ fn start_restore(
     let call = harness.call(Call::NextDelivery(consumer));
     assert!(harness.is_waiting(call));
     let conn = harness.reconnected();
-    let (wire, open) = harness.open_emitter(conn);
-    (conn, call, wire, open)
+    let (open_id, open) = harness.expect_open_emitter(conn);
+    (conn, call, open_id, open)
 }
 
 fn assert_reopen_required(harness: &mut Harness, consumer: EndpointId, reason: ReopenReason) {
@@ -42,12 +42,12 @@ fn assert_reopen_required(harness: &mut Harness, consumer: EndpointId, reason: R
     harness.fails(call, ErrorKind::ReopenRequired);
 }
 
-fn closes(messages: &[ClientMessage], wire: u64) -> usize {
+fn closes(messages: &[ClientMessage], open_id: u64) -> usize {
     messages
         .iter()
         .filter(|message| {
             matches!(&message.request, ClientRequest::CloseEmitterRequest(close)
-                if close.consumer == wire)
+                if close.consumer == open_id)
         })
         .count()
 }
@@ -59,7 +59,7 @@ fn open_request_fields() {
     let mut open_request = Harness::open_request("orders");
     open_request.fields[0].sensitive = true;
     let call = harness.call(Call::Open(Role::Consumer, open_request.clone()));
-    let (wire, open) = harness.open_emitter(conn);
+    let (open_id, open) = harness.expect_open_emitter(conn);
     assert_eq!((&*open.domain, &*open.emitter), ("d", "orders"));
     assert_eq!(open.expected_fields, open_request.fields);
     assert_eq!(open.max_outstanding_batches, open_request.batches);
@@ -67,7 +67,7 @@ fn open_request_fields() {
     let mut opened = emitter("d", "orders");
     opened.fields = open_request.fields.clone();
     opened.window = ConsumerWindow::SequentialConsumerWindow;
-    harness.reply(conn, wire, consumer_opened(opened.clone()));
+    harness.reply(conn, open_id, consumer_opened(opened.clone()));
     let Ok(CallResult::Endpoint(id, contract)) = harness.result(call) else {
         panic!()
     };
@@ -132,14 +132,14 @@ fn refusals_are_reported() {
             OpenRefusal::InTransaction,
         ),
     ];
-    for (wire, expected) in cases {
+    for (open_id, expected) in cases {
         let (mut harness, conn) = Harness::connected();
         let call = harness.open(Role::Consumer, "e");
-        let (id, _) = harness.open_emitter(conn);
-        harness.reply(conn, id, consumer_refused(wire));
+        let (id, _) = harness.expect_open_emitter(conn);
+        harness.reply(conn, id, consumer_refused(open_id));
         let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.refusal, Some(expected));
-        harness.pass(5 * SEC);
+        harness.advance(5 * SEC);
         harness.sends_nothing(conn);
     }
 }
@@ -149,42 +149,42 @@ fn refusals_are_reported() {
 fn abandoned_open_is_released() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Consumer, "e");
-    let (wire, _) = harness.open_emitter(conn);
+    let (open_id, _) = harness.expect_open_emitter(conn);
     harness.stop(call, Stop::Deadline);
     harness.fails(call, ErrorKind::Deadline);
     let mut sent_messages = harness.all_sent(conn);
-    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
     sent_messages.extend(harness.all_sent(conn));
-    assert_eq!(closes(&sent_messages, wire), 1, "{sent_messages:?}");
+    assert_eq!(closes(&sent_messages, open_id), 1, "{sent_messages:?}");
 }
 
 // rule: EC-2
 #[test]
 fn parked_read_does_not_block_requests() {
-    let (mut harness, conn, consumer, wire) = consuming();
+    let (mut harness, conn, consumer, open_id) = consuming();
     let (producer, _) = harness.producer(conn);
     harness.follow(conn, "d", clock(7, paced()));
     let earlier_delivery = harness.deliver(conn, consumer, 1, 1);
     let call = harness.call(Call::NextDelivery(consumer));
-    let (read, of) = harness.read(conn);
-    assert_eq!(of, wire);
+    let (read, read_from) = harness.expect_read(conn);
+    assert_eq!(read_from, open_id);
     let submission = harness.submit(producer, 1);
-    let (request, ..) = harness.batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
     harness.reply(conn, request, batch_completed());
     harness.rejoin(producer, submission);
     harness.frame(conn, clock_ticked("d", 7, 1));
     harness.clock_event();
     let settle = harness.settle(&earlier_delivery, Decision::Ack);
-    let (id, _) = harness.settlement(conn);
+    let (id, _) = harness.expect_settlement(conn);
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     assert_eq!(harness.settled(settle), Settlement::Confirmed);
     let (command, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(command);
     assert!(harness.is_waiting(call));
     harness.reply(conn, read, delivery(2, 2));
-    assert_eq!(harness.delivery(call).identity, sixteen(2));
+    assert_eq!(harness.delivery(call).identity, id_bytes(2));
 }
 
 // rule: EC-2
@@ -192,23 +192,23 @@ fn parked_read_does_not_block_requests() {
 fn abandoned_read_is_reused() {
     let (mut harness, conn, consumer, _) = consuming();
     let first = harness.call(Call::NextDelivery(consumer));
-    let (read, _) = harness.read(conn);
+    let (read, _) = harness.expect_read(conn);
     harness.stop(first, Stop::Cancelled);
     harness.fails(first, ErrorKind::Cancelled);
     harness.sends_nothing(conn);
     let second = harness.call(Call::NextDelivery(consumer));
     harness.sends_nothing(conn);
     harness.reply(conn, read, delivery(1, 1));
-    assert_eq!(harness.delivery(second).reference, sixteen(1));
+    assert_eq!(harness.delivery(second).reference, id_bytes(1));
     // The reply may also arrive while no call is waiting.
     let third = harness.call(Call::NextDelivery(consumer));
-    let (read, _) = harness.read(conn);
+    let (read, _) = harness.expect_read(conn);
     harness.stop(third, Stop::Deadline);
     harness.fails(third, ErrorKind::Deadline);
     harness.reply(conn, read, delivery(2, 2));
     harness.sends_nothing(conn);
     let fourth = harness.call(Call::NextDelivery(consumer));
-    assert_eq!(harness.delivery(fourth).reference, sixteen(2));
+    assert_eq!(harness.delivery(fourth).reference, id_bytes(2));
 }
 
 // rule: EC-2
@@ -219,10 +219,10 @@ fn several_waiters_are_served_in_turn() {
         .map(|_| harness.call(Call::NextDelivery(consumer)))
         .collect();
     for (number, call) in calls.into_iter().enumerate() {
-        let (read, _) = harness.read(conn);
+        let (read, _) = harness.expect_read(conn);
         harness.sends_nothing(conn);
         harness.reply(conn, read, delivery(number as u64, number as u64));
-        assert_eq!(harness.delivery(call).identity, sixteen(number as u64));
+        assert_eq!(harness.delivery(call).identity, id_bytes(number as u64));
     }
     harness.sends_nothing(conn);
 }
@@ -232,14 +232,14 @@ fn several_waiters_are_served_in_turn() {
 fn parked_read_outlives_request_timeout() {
     let (mut harness, conn, consumer, _) = consuming();
     let call = harness.call(Call::NextDelivery(consumer));
-    let (read, _) = harness.read(conn);
-    assert_eq!(harness.quiet(conn, 10 * REQUEST_TIMEOUT), []);
+    let (read, _) = harness.expect_read(conn);
+    assert_eq!(harness.advance_collecting(conn, 10 * REQUEST_TIMEOUT), []);
     assert!(harness.is_waiting(call) && !harness.is_reset(conn));
     harness.reply(conn, read, delivery(1, 1));
     harness.delivery(call);
     // A black-holed connection is still detected.
     let call = harness.call(Call::NextDelivery(consumer));
-    harness.pass(2 * REQUEST_TIMEOUT + SEC);
+    harness.advance(2 * REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
     harness.fails(call, ErrorKind::Interrupted);
 }
@@ -249,15 +249,15 @@ fn parked_read_outlives_request_timeout() {
 fn interruption_fails_only_one_reader() {
     let (mut harness, conn, consumer, _) = consuming();
     let [first, second, third] = [(); 3].map(|()| harness.call(Call::NextDelivery(consumer)));
-    let (_, _) = harness.read(conn);
+    let (_, _) = harness.expect_read(conn);
     harness.lose(conn);
     harness.fails(first, ErrorKind::Interrupted);
     assert!(harness.is_waiting(second) && harness.is_waiting(third));
     let conn = harness.reconnected();
-    let (wire, _) = harness.open_emitter(conn);
-    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    let (open_id, _) = harness.expect_open_emitter(conn);
+    harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
     for (call, identity) in [(second, 1), (third, 2)] {
-        let (read, _) = harness.read(conn);
+        let (read, _) = harness.expect_read(conn);
         harness.reply(conn, read, delivery(identity, identity));
         harness.delivery(call);
     }
@@ -270,20 +270,20 @@ fn busy_read_is_retried_with_backoff() {
         RequestRejection::TooManyRequestsInFlight,
         RequestRejection::ServerBusy,
     ] {
-        let (mut harness, conn, consumer, wire) = consuming();
+        let (mut harness, conn, consumer, open_id) = consuming();
         let call = harness.call(Call::NextDelivery(consumer));
-        let (mut read, _) = harness.read(conn);
+        let (mut read, _) = harness.expect_read(conn);
         let mut waits = Vec::new();
         for _ in 0..4 {
             harness.reply(conn, read, rejected(rejection));
             assert!(harness.is_waiting(call));
             let since = harness.now;
             read = loop {
-                if let Some(message) = harness.quiet(conn, 5 * MS).pop() {
+                if let Some(message) = harness.advance_collecting(conn, 5 * MS).pop() {
                     assert_eq!(
                         message.request,
                         ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
-                            consumer: wire
+                            consumer: open_id
                         })
                     );
                     break message.request_id;
@@ -305,7 +305,7 @@ fn delivery_fields() {
     let (mut harness, conn, consumer, _) = consuming();
     for fingerprint in [None, Some([9; 32])] {
         let call = harness.call(Call::NextDelivery(consumer));
-        let (read, _) = harness.read(conn);
+        let (read, _) = harness.expect_read(conn);
         let mut body = delivery(5, 6);
         if let ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
             disposition: ReadEmitterDisposition::EmitterBatchReceived(received),
@@ -319,7 +319,7 @@ fn delivery_fields() {
         assert_eq!(delivery.consumer, consumer);
         assert_eq!(
             (delivery.identity, delivery.reference),
-            (sixteen(5), sixteen(6))
+            (id_bytes(5), id_bytes(6))
         );
         assert_eq!(&*delivery.source_relay, "r");
         assert_eq!(delivery.branch_fingerprint, fingerprint);
@@ -331,10 +331,10 @@ fn delivery_fields() {
 // rule: EC-3, EC-5, B-16
 #[test]
 fn ended_attachment_is_reopened() {
-    let (mut harness, conn, consumer, wire) = consuming();
+    let (mut harness, conn, consumer, open_id) = consuming();
     let before = harness.deliver(conn, consumer, 1, 1);
     let call = harness.call(Call::NextDelivery(consumer));
-    let (read, _) = harness.read(conn);
+    let (read, _) = harness.expect_read(conn);
     harness.reply(conn, read, consumer_ended());
     harness.fails(call, ErrorKind::Interrupted);
     assert!(matches!(
@@ -344,15 +344,15 @@ fn ended_attachment_is_reopened() {
     let settle = harness.settle(&before, Decision::Ack);
     harness.fails(settle, ErrorKind::Rejected);
     let call = harness.call(Call::NextDelivery(consumer));
-    harness.pass(5 * SEC);
-    let (reopen_id, open) = harness.open_emitter(conn);
-    assert_ne!(reopen_id, wire);
+    harness.advance(5 * SEC);
+    let (reopen_id, open) = harness.expect_open_emitter(conn);
+    assert_ne!(reopen_id, open_id);
     assert_eq!(open.emitter, "e");
     harness.reply(conn, reopen_id, consumer_opened(emitter("d", "e")));
-    let (read, of) = harness.read(conn);
-    assert_eq!(of, reopen_id);
+    let (read, read_from) = harness.expect_read(conn);
+    assert_eq!(read_from, reopen_id);
     harness.reply(conn, read, delivery(1, 2));
-    assert_eq!(harness.delivery(call).identity, sixteen(1));
+    assert_eq!(harness.delivery(call).identity, id_bytes(1));
     assert!(!harness.is_reset(conn));
     let settle = harness.settle(&before, Decision::Ack);
     harness.fails(settle, ErrorKind::Rejected);
@@ -383,14 +383,14 @@ fn settlement_carries_decision() {
     ];
     for (decision, wire_decision, reason) in decisions {
         for (answer, expected) in answers {
-            let (mut harness, conn, consumer, wire) = consuming();
+            let (mut harness, conn, consumer, open_id) = consuming();
             let delivery = harness.deliver(conn, consumer, 1, 77);
             let call = harness.settle(&delivery, decision.clone());
-            let (id, settle) = harness.settlement(conn);
-            assert_eq!(settle.consumer, wire);
-            assert_eq!(settle.reference, sixteen(77));
+            let (id, settle) = harness.expect_settlement(conn);
+            assert_eq!(settle.consumer, open_id);
+            assert_eq!(settle.reference, id_bytes(77));
             assert_eq!((settle.decision, &*settle.reason), (wire_decision, reason));
-            harness.pass(SEC);
+            harness.advance(SEC);
             assert!(harness.is_waiting(call), "nothing is confirmed yet");
             harness.reply(conn, id, settled(answer));
             assert_eq!(harness.settled(call), expected);
@@ -406,7 +406,7 @@ fn no_automatic_settlement() {
     for number in 0..3 {
         drop(harness.deliver(conn, consumer, number, number));
     }
-    assert_eq!(harness.quiet(conn, 60 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 60 * SEC), []);
 }
 
 // rule: EC-4, B-15
@@ -415,7 +415,7 @@ fn stopped_settlement_may_be_repeated() {
     let (mut harness, conn, consumer, _) = consuming();
     let delivery = harness.deliver(conn, consumer, 1, 1);
     let call = harness.settle(&delivery, Decision::Ack);
-    let (first, _) = harness.settlement(conn);
+    let (first, _) = harness.expect_settlement(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     let second_settle = harness.settle(&delivery, Decision::Ack);
@@ -442,13 +442,13 @@ fn redelivery_has_new_reference() {
         (second.identity, &second.batch)
     );
     let stale_settle = harness.settle(&first, Decision::Ack);
-    let (id, settle) = harness.settlement(conn);
-    assert_eq!(settle.reference, sixteen(1));
+    let (id, settle) = harness.expect_settlement(conn);
+    assert_eq!(settle.reference, id_bytes(1));
     harness.reply(conn, id, settled(EmitterSettlement::StaleReference));
     assert_eq!(harness.settled(stale_settle), Settlement::StaleReference);
     let fresh_settle = harness.settle(&second, Decision::Ack);
-    let (id, settle) = harness.settlement(conn);
-    assert_eq!(settle.reference, sixteen(2));
+    let (id, settle) = harness.expect_settlement(conn);
+    assert_eq!(settle.reference, id_bytes(2));
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     assert_eq!(harness.settled(fresh_settle), Settlement::Confirmed);
 }
@@ -471,24 +471,27 @@ fn loss_is_reported_before_new_deliveries() {
         harness.fails(settle, ErrorKind::Rejected);
         let call = harness.call(Call::NextDelivery(consumer));
         let conn = harness.reconnected();
-        let (wire, _) = harness.open_emitter(conn);
+        let (open_id, _) = harness.expect_open_emitter(conn);
         assert_eq!(
             harness.engine.endpoint_state(consumer),
             EndpointState::Restoring
         );
-        harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
-        let (read, of) = harness.read(conn);
-        assert_eq!(of, wire);
+        harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
+        let (read, read_from) = harness.expect_read(conn);
+        assert_eq!(read_from, open_id);
         harness.reply(conn, read, delivery(1, 9));
         let new = harness.delivery(call);
-        assert_eq!((new.identity, new.reference), (sixteen(1), sixteen(9)));
+        assert_eq!((new.identity, new.reference), (id_bytes(1), id_bytes(9)));
         // The old delivery cannot be settled on the new attachment.
         let settle = harness.settle(&old, Decision::Ack);
         harness.fails(settle, ErrorKind::Rejected);
         harness.sends_nothing(conn);
         let settle = harness.settle(&new, Decision::Ack);
-        let (id, request) = harness.settlement(conn);
-        assert_eq!((request.consumer, request.reference), (wire, sixteen(9)));
+        let (id, request) = harness.expect_settlement(conn);
+        assert_eq!(
+            (request.consumer, request.reference),
+            (open_id, id_bytes(9))
+        );
         harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
         harness.settled(settle);
     }
@@ -499,16 +502,16 @@ fn loss_is_reported_before_new_deliveries() {
 fn buffered_delivery_is_dropped_on_loss() {
     let (mut harness, conn, consumer, _) = consuming();
     let call = harness.call(Call::NextDelivery(consumer));
-    let (read, _) = harness.read(conn);
+    let (read, _) = harness.expect_read(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, read, delivery(1, 1));
-    let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
-    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    let (conn, call, open_id, _) = start_restore(&mut harness, conn, consumer);
+    harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
     assert!(harness.is_waiting(call));
-    let (read, _) = harness.read(conn);
+    let (read, _) = harness.expect_read(conn);
     harness.reply(conn, read, delivery(1, 2));
-    assert_eq!(harness.delivery(call).reference, sixteen(2));
+    assert_eq!(harness.delivery(call).reference, id_bytes(2));
 }
 
 // rule: EC-5, B-16
@@ -523,10 +526,10 @@ fn each_attachment_reports_one_gap() {
             harness.lose(conn);
             assert!(harness.is_waiting(call));
             conn = harness.reconnected();
-            (open_id, _) = harness.open_emitter(conn);
+            (open_id, _) = harness.expect_open_emitter(conn);
         }
         harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
-        let (read, _) = harness.read(conn);
+        let (read, _) = harness.expect_read(conn);
         harness.reply(conn, read, delivery(round, round));
         harness.delivery(call);
     }
@@ -559,15 +562,15 @@ fn changed_endpoint_requires_reopen() {
     ];
     for (change, reason) in changes {
         let (mut harness, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
+        let (conn, call, open_id, _) = start_restore(&mut harness, conn, consumer);
         let mut opened = emitter("d", "e");
         change(&mut opened);
-        harness.reply(conn, wire, consumer_opened(opened));
+        harness.reply(conn, open_id, consumer_opened(opened));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, consumer, reason);
-        let sent_messages = harness.quiet(conn, 0);
+        let sent_messages = harness.advance_collecting(conn, 0);
         assert_eq!(
-            (closes(&sent_messages, wire), sent_messages.len()),
+            (closes(&sent_messages, open_id), sent_messages.len()),
             (1, 1),
             "{sent_messages:?}"
         );
@@ -598,25 +601,25 @@ fn refused_restoration_is_final_or_retried() {
     ];
     for (refusal, reason) in last {
         let (mut harness, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
-        harness.reply(conn, wire, consumer_refused(refusal));
+        let (conn, call, open_id, _) = start_restore(&mut harness, conn, consumer);
+        harness.reply(conn, open_id, consumer_refused(refusal));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, consumer, reason);
-        assert_eq!(harness.quiet(conn, 10 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 10 * SEC), []);
     }
     let (mut harness, conn, consumer, _) = consuming();
-    let (conn, call, mut wire, _) = start_restore(&mut harness, conn, consumer);
+    let (conn, call, mut open_id, _) = start_restore(&mut harness, conn, consumer);
     let mut waits = Vec::new();
     for _ in 0..5 {
         harness.reply(
             conn,
-            wire,
+            open_id,
             consumer_refused(EmitterOpenRefusal::EndpointUnavailable),
         );
         let since = harness.now;
-        wire = loop {
+        open_id = loop {
             assert!(harness.is_waiting(call));
-            if let Some(message) = harness.quiet(conn, 10 * MS).pop() {
+            if let Some(message) = harness.advance_collecting(conn, 10 * MS).pop() {
                 break message.request_id;
             }
             assert!(harness.now - since < 30 * SEC);
@@ -624,8 +627,8 @@ fn refused_restoration_is_final_or_retried() {
         waits.push(harness.now - since);
     }
     assert!(waits[4] > waits[0], "{waits:?}");
-    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
-    let (read, _) = harness.read(conn);
+    harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
+    let (read, _) = harness.expect_read(conn);
     harness.reply(conn, read, delivery(1, 1));
     harness.delivery(call);
 }
@@ -637,14 +640,14 @@ fn close_waits_for_reply_and_fails_readers() {
         EmitterCloseDisposition::Closed,
         EmitterCloseDisposition::NotOpen,
     ] {
-        let (mut harness, conn, consumer, wire) = consuming();
+        let (mut harness, conn, consumer, open_id) = consuming();
         let unsettled = harness.deliver(conn, consumer, 1, 1);
         let waiting = harness.call(Call::NextDelivery(consumer));
-        let (read, _) = harness.read(conn);
+        let (read, _) = harness.expect_read(conn);
         let close = harness.call(Call::Close(consumer));
         let sent_messages = harness.all_sent(conn);
         assert_eq!(
-            (closes(&sent_messages, wire), sent_messages.len()),
+            (closes(&sent_messages, open_id), sent_messages.len()),
             (1, 1),
             "{sent_messages:?}"
         );
@@ -673,13 +676,13 @@ fn close_waits_for_reply_and_fails_readers() {
 // rule: EC-6, C-6, C-8
 #[test]
 fn busy_close_is_retried() {
-    let (mut harness, conn, consumer, wire) = consuming();
+    let (mut harness, conn, consumer, open_id) = consuming();
     let unsettled = harness.deliver(conn, consumer, 1, 1);
     let close = harness.call(Call::Close(consumer));
     for _ in 0..3 {
-        let sent_messages = harness.quiet(conn, 2 * SEC);
+        let sent_messages = harness.advance_collecting(conn, 2 * SEC);
         assert_eq!(
-            (closes(&sent_messages, wire), sent_messages.len()),
+            (closes(&sent_messages, open_id), sent_messages.len()),
             (1, 1),
             "{sent_messages:?}"
         );
@@ -692,7 +695,7 @@ fn busy_close_is_retried() {
         let settle = harness.settle(&unsettled, Decision::Ack);
         harness.fails(settle, ErrorKind::Rejected);
     }
-    let sent_messages = harness.quiet(conn, 2 * SEC);
+    let sent_messages = harness.advance_collecting(conn, 2 * SEC);
     harness.reply(
         conn,
         sent_messages[0].request_id,
@@ -707,7 +710,7 @@ fn oversized_settlement_reply_is_uncertain() {
     let (mut harness, conn, consumer, _) = consuming();
     let delivery = harness.deliver(conn, consumer, 1, 1);
     let call = harness.settle(&delivery, Decision::Ack);
-    let (id, _) = harness.settlement(conn);
+    let (id, _) = harness.expect_settlement(conn);
     harness.reply(conn, id, rejected(RequestRejection::ReplyTooLarge));
     harness.fails(call, ErrorKind::Uncertain);
 }
@@ -717,7 +720,7 @@ fn oversized_settlement_reply_is_uncertain() {
 fn unanswered_close_ends_with_connection() {
     let (mut harness, conn, consumer, _) = consuming();
     let close = harness.call(Call::Close(consumer));
-    harness.pass(2 * REQUEST_TIMEOUT + SEC);
+    harness.advance(2 * REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
 }
@@ -725,14 +728,14 @@ fn unanswered_close_ends_with_connection() {
 // rule: EC-6
 #[test]
 fn freed_consumer_is_closed_without_waiting() {
-    let (mut harness, conn, consumer, wire) = consuming();
+    let (mut harness, conn, consumer, open_id) = consuming();
     let unsettled = harness.deliver(conn, consumer, 1, 1);
     let now = harness.time();
     harness.engine.free_endpoint(now, consumer);
-    harness.pass(0);
+    harness.advance(0);
     let sent_messages = harness.all_sent(conn);
     assert_eq!(
-        (closes(&sent_messages, wire), sent_messages.len()),
+        (closes(&sent_messages, open_id), sent_messages.len()),
         (1, 1),
         "{sent_messages:?}"
     );
@@ -751,11 +754,11 @@ fn freed_consumer_is_closed_without_waiting() {
 fn invalid_restoration_is_not_retried() {
     for defect in DEFECTS {
         let (mut harness, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
-        harness.reply(conn, wire, rejected(defect));
+        let (conn, call, open_id, _) = start_restore(&mut harness, conn, consumer);
+        harness.reply(conn, open_id, rejected(defect));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, consumer, ReopenReason::ProtocolViolated);
-        assert_eq!(harness.quiet(conn, 30 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 30 * SEC), []);
     }
 }
 
@@ -763,14 +766,14 @@ fn invalid_restoration_is_not_retried() {
 #[test]
 fn close_wins_over_restoration_in_flight() {
     let (mut harness, conn, consumer, _) = consuming();
-    let (conn, call, wire, _) = start_restore(&mut harness, conn, consumer);
+    let (conn, call, open_id, _) = start_restore(&mut harness, conn, consumer);
     let close = harness.call(Call::Close(consumer));
     harness.fails(call, ErrorKind::Closed);
     let mut sent_messages = harness.all_sent(conn);
-    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
     sent_messages.extend(harness.all_sent(conn));
     assert_eq!(
-        (closes(&sent_messages, wire), sent_messages.len()),
+        (closes(&sent_messages, open_id), sent_messages.len()),
         (1, 1),
         "{sent_messages:?}"
     );
@@ -784,7 +787,7 @@ fn close_wins_over_restoration_in_flight() {
         harness.engine.endpoint_state(consumer),
         EndpointState::Closed
     );
-    assert_eq!(harness.quiet(conn, 5 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
 }
 
 // rule: EC-6, B-15, N-6
@@ -794,7 +797,7 @@ fn lost_settlement_reply_is_uncertain() {
         let (mut harness, conn, consumer, _) = consuming();
         let delivery = harness.deliver(conn, consumer, 1, 1);
         let call = harness.settle(&delivery, Decision::Ack);
-        harness.settlement(conn);
+        harness.expect_settlement(conn);
         if violation {
             harness.frame(conn, b"no frame");
         } else {
@@ -810,24 +813,24 @@ fn lost_settlement_reply_is_uncertain() {
 // rule: EC-6, D-1
 #[test]
 fn consumer_stays_on_retired_exchange() {
-    let (mut harness, conn, consumer, wire) = consuming();
+    let (mut harness, conn, consumer, open_id) = consuming();
     let old = harness.deliver(conn, consumer, 1, 1);
     let next_call = harness.call(Call::NextDelivery(consumer));
-    let (read, _) = harness.read(conn);
+    let (read, _) = harness.expect_read(conn);
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
     harness.reply(conn, id, redirect(&reference, leader));
     let (next, _) = harness.opened();
     harness.greet(next);
-    let (id, _) = harness.command(next);
+    let (id, _) = harness.expect_command(next);
     harness.reply(next, id, completed(&reference));
     harness.outcome(call);
-    harness.quiet(conn, 5 * SEC);
+    harness.advance_collecting(conn, 5 * SEC);
     assert!(!harness.is_reset(conn));
     let settle = harness.settle(&old, Decision::Ack);
-    let (id, request) = harness.settlement(conn);
-    assert_eq!(request.consumer, wire);
+    let (id, request) = harness.expect_settlement(conn);
+    assert_eq!(request.consumer, open_id);
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     harness.settled(settle);
     harness.reply(conn, read, delivery(2, 2));
@@ -838,10 +841,10 @@ fn consumer_stays_on_retired_exchange() {
     let call = harness.call(Call::NextDelivery(consumer));
     harness.fails(call, ErrorKind::Interrupted);
     let call = harness.call(Call::NextDelivery(consumer));
-    harness.pass(SEC);
-    let (reopen_id, _) = harness.open_emitter(next);
+    harness.advance(SEC);
+    let (reopen_id, _) = harness.expect_open_emitter(next);
     harness.reply(next, reopen_id, consumer_opened(emitter("d", "e")));
-    let (read, _) = harness.read(next);
+    let (read, _) = harness.expect_read(next);
     harness.reply(next, read, delivery(2, 5));
     harness.delivery(call);
     let settle = harness.settle(&unsettled, Decision::Ack);
@@ -852,14 +855,14 @@ fn consumer_stays_on_retired_exchange() {
 // rule: EC-6
 #[test]
 fn producers_and_consumers_share_session() {
-    let (mut harness, conn, consumer, wire) = consuming();
+    let (mut harness, conn, consumer, open_id) = consuming();
     let (producer, other) = harness.producer(conn);
-    assert_ne!(wire, other);
+    assert_ne!(open_id, other);
     let submission = harness.submit(producer, 1);
-    let (request, ..) = harness.batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
     let delivery = harness.deliver(conn, consumer, 1, 1);
     let settle = harness.settle(&delivery, Decision::Ack);
-    let (id, _) = harness.settlement(conn);
+    let (id, _) = harness.expect_settlement(conn);
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     harness.settled(settle);
     harness.reply(conn, request, batch_completed());
@@ -908,7 +911,7 @@ fn short_lived_attachments_back_off() {
     let start = harness.now;
     let mut read = harness.call(Call::NextDelivery(consumer));
     while harness.now - start < 60 * SEC {
-        for message in harness.quiet(conn, 10 * MS) {
+        for message in harness.advance_collecting(conn, 10 * MS) {
             let answer = match message.request {
                 ClientRequest::OpenEmitterRequest(_) => {
                     opened += 1;
@@ -932,7 +935,7 @@ fn short_lived_attachments_back_off() {
 
 fn open_with_credit(harness: &mut Harness, conn: ConnId, batches: u32) -> EndpointId {
     let call = harness.open(Role::Consumer, "e");
-    let (open_id, _) = harness.open_emitter(conn);
+    let (open_id, _) = harness.expect_open_emitter(conn);
     harness.reply(conn, open_id, opened_with_credit(batches));
     harness.endpoint(call)
 }
@@ -977,7 +980,7 @@ fn reads_and_buffer_stay_within_credit() {
         for identity in 2..=answered {
             let call = harness.call(Call::NextDelivery(consumer));
             assert_eq!(expect_reads(&mut harness, conn).len(), 1);
-            assert_eq!(harness.delivery(call).identity, sixteen(identity));
+            assert_eq!(harness.delivery(call).identity, id_bytes(identity));
         }
     }
 }
@@ -996,9 +999,9 @@ fn reads_leave_slots_for_other_requests() {
     harness.reply(conn, read, delivery(1, 1));
     let delivery = harness.delivery(call);
     harness.settle(&delivery, Decision::Ack);
-    harness.settlement(conn);
+    harness.expect_settlement(conn);
     harness.execute("CREATE SCHEMA a (b I64);");
-    harness.command(conn);
+    harness.expect_command(conn);
 }
 
 // rule: EC-3, EC-6
@@ -1006,12 +1009,12 @@ fn reads_leave_slots_for_other_requests() {
 fn late_reads_do_not_reach_the_next_attachment() {
     let (mut harness, conn) = Harness::connected();
     let consumer = open_with_credit(&mut harness, conn, 3);
-    harness.pass(2 * SEC);
+    harness.advance(2 * SEC);
     let call = harness.call(Call::NextDelivery(consumer));
     let old_reads = expect_reads(&mut harness, conn);
     harness.reply(conn, old_reads[0], consumer_ended());
     harness.fails(call, ErrorKind::Interrupted);
-    let (open_id, _) = harness.open_emitter(conn);
+    let (open_id, _) = harness.expect_open_emitter(conn);
     harness.reply(conn, open_id, opened_with_credit(3));
     let call = harness.call(Call::NextDelivery(consumer));
     harness.reply(conn, old_reads[1], delivery(1, 1));
@@ -1040,7 +1043,7 @@ fn refused_background_ack_is_logged_and_counted() {
     ] {
         let delivery = harness.deliver(conn, consumer, 1, 1);
         harness.start_ack(&delivery);
-        let (id, _) = harness.settlement(conn);
+        let (id, _) = harness.expect_settlement(conn);
         harness.reply(conn, id, settled(answer));
         let warnings = warnings(&mut harness);
         assert_eq!(warnings.len(), logged);
@@ -1058,18 +1061,18 @@ fn flush_waits_for_earlier_acks_only() {
     let (mut harness, conn, consumer, _) = consuming();
     let [first, second] = [1, 2].map(|number| harness.deliver(conn, consumer, number, number));
     harness.start_ack(&first);
-    let (id, _) = harness.settlement(conn);
+    let (id, _) = harness.expect_settlement(conn);
     let [flush, stopped] = [(); 2].map(|()| harness.call(Call::FlushAcks(consumer)));
     harness.start_ack(&second);
-    harness.settlement(conn);
+    harness.expect_settlement(conn);
     harness.stop(stopped, Stop::Deadline);
     let error = harness.fails(stopped, ErrorKind::Deadline);
     assert!(error.message.contains("1 acknowledgement is unconfirmed"));
     harness.reply(conn, id, rejected(RequestRejection::ServerBusy));
-    harness.pass(SEC);
+    harness.advance(SEC);
     assert!(harness.is_waiting(flush));
-    let (id, request) = harness.settlement(conn);
-    assert_eq!(request.reference, sixteen(1));
+    let (id, request) = harness.expect_settlement(conn);
+    assert_eq!(request.reference, id_bytes(1));
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     assert!(matches!(
         harness.result(flush),
@@ -1083,7 +1086,7 @@ fn every_end_of_a_background_ack_is_logged() {
     let ends: [fn(&mut Harness, ConnId); 3] = [
         |harness, conn| harness.lose(conn),
         |harness, _| harness.shut_down(),
-        |harness, _| harness.pass(2 * REQUEST_TIMEOUT),
+        |harness, _| harness.advance(2 * REQUEST_TIMEOUT),
     ];
     for end in ends {
         let (mut harness, conn, consumer, _) = consuming();
@@ -1112,8 +1115,8 @@ fn reopening() -> (Harness, ConnId, EndpointId, [CallId; 2], u64) {
     );
     harness.fails(call, ErrorKind::ReopenRequired);
     let calls = [(); 2].map(|()| harness.call(Call::Reopen(consumer)));
-    harness.pass(MS);
-    let (open_id, _) = harness.open_emitter(conn);
+    harness.advance(MS);
+    let (open_id, _) = harness.expect_open_emitter(conn);
     harness.sends_nothing(conn);
     (harness, conn, consumer, calls, open_id)
 }
@@ -1130,13 +1133,13 @@ fn reopen_outlasts_refusals_and_outages() {
     ] {
         harness.reply(conn, open_id, consumer_refused(refusal));
         harness.sends_nothing(conn);
-        harness.pass(SEC);
-        (open_id, _) = harness.open_emitter(conn);
+        harness.advance(SEC);
+        (open_id, _) = harness.expect_open_emitter(conn);
     }
     harness.lose(conn);
     let conn = harness.reconnected();
-    harness.pass(SEC);
-    let (open_id, _) = harness.open_emitter(conn);
+    harness.advance(SEC);
+    let (open_id, _) = harness.expect_open_emitter(conn);
     assert!(harness.is_waiting(call));
     harness.reply(
         conn,
@@ -1172,7 +1175,7 @@ fn reopen_ends_if_the_fields_changed() {
         harness.fails(call, ErrorKind::ReopenRequired);
     }
     assert_reopen_required(&mut harness, consumer, ReopenReason::SchemaChanged);
-    assert_eq!(harness.quiet(conn, 5 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
 }
 
 // rule: EC-6, B-16

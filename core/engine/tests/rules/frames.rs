@@ -26,8 +26,8 @@ fn parts_are_joined_among_other_frames() {
     harness.subscription(conn, "s", 1);
     let first = harness.suggest("a");
     let second = harness.suggest("b");
-    let one = harness.sent(conn).request_id;
-    let two = harness.sent(conn).request_id;
+    let one = harness.expect_sent(conn).request_id;
+    let two = harness.expect_sent(conn).request_id;
     let parts = |id, value: &str| {
         encode_server_reply_parts(
             &reply_message(id, suggestions(&[value])),
@@ -59,7 +59,7 @@ fn parts_are_joined_among_other_frames() {
 fn rows_follow_opening_reply_in_parts() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     for part in encode_server_reply_parts(
         &reply_message(id, opened("s", 3, numbers())),
         &nervix_wire::Dialect::default(),
@@ -148,10 +148,10 @@ fn violation_ends_connection_and_fails_calls() {
         let (mut harness, conn) = Harness::connected();
         harness.subscription(conn, "s", 1);
         let suggest = harness.suggest("S");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         let (name, frames) = hostile(id).swap_remove(case);
         let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-        let (_, command) = harness.command(conn);
+        let (_, command) = harness.expect_command(conn);
         let reader = harness.call(Call::NextEvent);
         for frame in frames {
             assert!(!harness.is_reset(conn), "{name}: too early");
@@ -176,8 +176,8 @@ fn violation_ends_connection_and_fails_calls() {
         harness.frame(conn, rows("s", 1, 1, 0..1));
         harness.no_event();
         let conn = harness.reconnected();
-        harness.subscribe(conn);
-        let (id, resent_request) = harness.command(conn);
+        harness.expect_subscribe(conn);
+        let (id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
@@ -190,7 +190,7 @@ fn unmatched_parts_are_not_retained() {
     // Refused or discarded, but never joined to another request's reply.
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     harness.frame(conn, part(id + 7, 100, 0, b"x"));
     if harness.is_reset(conn) {
         harness.fails(call, ErrorKind::Protocol);
@@ -205,7 +205,7 @@ fn unmatched_parts_are_not_retained() {
 fn partial_reply_is_never_delivered() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     let parts = encode_server_reply_parts(
         &reply_message(id, suggestions(&["x"])),
         &nervix_wire::Dialect::default(),
@@ -220,7 +220,7 @@ fn partial_reply_is_never_delivered() {
     if harness.is_waiting(call) {
         // On the next session its parts begin anew.
         let conn = harness.reconnected();
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.reply(conn, id, suggestions(&["y"]));
         match harness.result(call) {
             Ok(CallResult::Suggestions(page)) => assert_eq!(page.suggestions[0].value, "y"),
@@ -236,7 +236,7 @@ fn partial_reply_is_never_delivered() {
 fn frames_after_close_are_ignored() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.frame(conn, b"garbage");
     harness.reply(conn, id, completed(&reference));
     harness.frame(conn, b"garbage");
@@ -246,7 +246,7 @@ fn frames_after_close_are_ignored() {
     let next = harness.reconnected();
     harness.frame(conn, ending(SessionEndReason::ServerShuttingDown));
     harness.lose(conn);
-    let (id, _) = harness.command(next);
+    let (id, _) = harness.expect_command(next);
     harness.reply(next, id, completed(&reference));
     harness.outcome(call);
     // An unknown connection.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use nervix_engine::{
     ArchiveStep, Call, CallId, CallResult, Cause, ClockEvent, Config, ConnId, Decision, Delivery,
-    EndpointId, Engine, Error, ErrorKind, Event, ExecutionId, Input, Instant, Limits, Now,
-    OpenRequest, Origin, Outcome, Output, PrepareOptions, Role, Settlement, Stop,
+    EndpointId, Engine, Error, ErrorKind, Event, ExecutionId, Input, Instant, Now, OpenRequest,
+    Origin, Outcome, Output, PrepareOptions, QueueLimits, Role, Settlement, Stop,
     SubmissionOutcome, SubscriptionId,
 };
 use nervix_wire::types::*;
@@ -59,7 +59,7 @@ impl Harness {
     /// Creates a connected harness with a small event buffer.
     pub(crate) fn with_buffer_limit(bytes: usize) -> (Self, ConnId) {
         let config = Self::config(&["http://a:1"], Some("d"), RETRY_TIMEOUT, 1);
-        let limits = Limits {
+        let limits = QueueLimits {
             subscription: bytes,
             total: 8 * bytes,
         };
@@ -329,8 +329,8 @@ impl Harness {
             if self.will_open() {
                 return Some(self.opened());
             }
-            let at = self.next_wakeup()?;
-            self.pass_to(at.max(self.now));
+            let due = self.next_wakeup()?;
+            self.advance_to(due.max(self.now));
         }
         panic!("no connection within 1000 wake-ups");
     }
@@ -374,7 +374,7 @@ impl Harness {
     }
 
     /// The next message the engine sent on a connection.
-    pub(crate) fn sent(&mut self, conn: ConnId) -> ClientMessage {
+    pub(crate) fn expect_sent(&mut self, conn: ConnId) -> ClientMessage {
         self.sent
             .get_mut(&conn)
             .and_then(VecDeque::pop_front)
@@ -390,24 +390,24 @@ impl Harness {
         assert!(sent_messages.is_empty(), "{sent_messages:?}");
     }
 
-    pub(crate) fn command(&mut self, conn: ConnId) -> (u64, CommandRequest) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_command(&mut self, conn: ConnId) -> (u64, CommandRequest) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::CommandRequest(command) => (message.request_id, command),
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn subscribe(&mut self, conn: ConnId) -> (u64, SubscribeRequest) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_subscribe(&mut self, conn: ConnId) -> (u64, SubscribeRequest) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::SubscribeRequest(subscribe) => (message.request_id, subscribe),
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn unsubscribe(&mut self, conn: ConnId) -> (u64, String) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_unsubscribe(&mut self, conn: ConnId) -> (u64, String) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::UnsubscribeRequest(request) => {
                 (message.request_id, request.subscription)
@@ -438,7 +438,7 @@ impl Harness {
         schema: RowSchema,
     ) -> ExecutionId {
         let (call, execution, _) = self.execute(&format!("CREATE SUBSCRIPTION {name} TO r;"));
-        let (id, _) = self.subscribe(conn);
+        let (id, _) = self.expect_subscribe(conn);
         self.reply(conn, id, opened(name, generation, schema));
         let outcome = self.outcome(call);
         assert_eq!(
@@ -450,16 +450,16 @@ impl Harness {
 
     // ---- clocks
 
-    pub(crate) fn clock_attach(&mut self, conn: ConnId) -> (u64, String) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_clock_attach(&mut self, conn: ConnId) -> (u64, String) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::AttachDomainClockRequest(attach) => (message.request_id, attach.domain),
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn clock_detach(&mut self, conn: ConnId) -> (u64, String) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_clock_detach(&mut self, conn: ConnId) -> (u64, String) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::DetachDomainClockRequest(detach) => (message.request_id, detach.domain),
             other => panic!("{other:?}"),
@@ -469,7 +469,7 @@ impl Harness {
     /// Follows the clock of the selected domain.
     pub(crate) fn follow(&mut self, conn: ConnId, domain: &str, clock: DomainClockObservation) {
         let (call, ..) = self.execute("ATTACH DOMAIN CLOCK;");
-        let (id, requested) = self.clock_attach(conn);
+        let (id, requested) = self.expect_clock_attach(conn);
         assert_eq!(requested, domain);
         self.reply(conn, id, clock_attached(domain, clock));
         self.outcome(call);
@@ -528,16 +528,16 @@ impl Harness {
         }
     }
 
-    pub(crate) fn open_ingestor(&mut self, conn: ConnId) -> (u64, OpenIngestorRequest) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_open_ingestor(&mut self, conn: ConnId) -> (u64, OpenIngestorRequest) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::OpenIngestorRequest(open) => (message.request_id, open),
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn open_emitter(&mut self, conn: ConnId) -> (u64, OpenEmitterRequest) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_open_emitter(&mut self, conn: ConnId) -> (u64, OpenEmitterRequest) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::OpenEmitterRequest(open) => (message.request_id, open),
             other => panic!("{other:?}"),
@@ -555,16 +555,16 @@ impl Harness {
         opened: ProducerOpened,
     ) -> (EndpointId, u64) {
         let call = self.open(Role::Producer, "i");
-        let (wire, _) = self.open_ingestor(conn);
-        self.reply(conn, wire, producer_opened(opened));
-        (self.endpoint(call), wire)
+        let (open_id, _) = self.expect_open_ingestor(conn);
+        self.reply(conn, open_id, producer_opened(opened));
+        (self.endpoint(call), open_id)
     }
 
     pub(crate) fn consumer(&mut self, conn: ConnId) -> (EndpointId, u64) {
         let call = self.open(Role::Consumer, "e");
-        let (wire, _) = self.open_emitter(conn);
-        self.reply(conn, wire, consumer_opened(emitter("d", "e")));
-        (self.endpoint(call), wire)
+        let (open_id, _) = self.expect_open_emitter(conn);
+        self.reply(conn, open_id, consumer_opened(emitter("d", "e")));
+        (self.endpoint(call), open_id)
     }
 
     /// Submits a batch, which must get credit immediately.
@@ -581,8 +581,8 @@ impl Harness {
     }
 
     /// The next batch that was sent: its request, its producer and its bytes.
-    pub(crate) fn batch(&mut self, conn: ConnId) -> (u64, u64, bytes::Bytes) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_batch(&mut self, conn: ConnId) -> (u64, u64, bytes::Bytes) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::SubmitBatchRequest(batch) => {
                 (message.request_id, batch.producer, batch.batch)
@@ -604,9 +604,9 @@ impl Harness {
         }
     }
 
-    pub(crate) fn read(&mut self, conn: ConnId) -> (u64, u64) {
+    pub(crate) fn expect_read(&mut self, conn: ConnId) -> (u64, u64) {
         let ahead = self.reads_ahead.entry(conn).or_default().pop_front();
-        let message = ahead.unwrap_or_else(|| self.sent(conn));
+        let message = ahead.unwrap_or_else(|| self.expect_sent(conn));
         match message.request {
             ClientRequest::ReadEmitterBatchRequest(read) => (message.request_id, read.consumer),
             other => panic!("{other:?}"),
@@ -636,7 +636,7 @@ impl Harness {
         reference: u64,
     ) -> Delivery {
         let call = self.call(Call::NextDelivery(consumer));
-        let (id, _) = self.read(conn);
+        let (id, _) = self.expect_read(conn);
         self.reply(conn, id, delivery(identity, reference));
         self.delivery(call)
     }
@@ -650,8 +650,8 @@ impl Harness {
         self.pump();
     }
 
-    pub(crate) fn settlement(&mut self, conn: ConnId) -> (u64, SettleEmitterBatchRequest) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_settlement(&mut self, conn: ConnId) -> (u64, SettleEmitterBatchRequest) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::SettleEmitterBatchRequest(settle) => (message.request_id, settle),
             other => panic!("{other:?}"),
@@ -670,7 +670,7 @@ impl Harness {
     /// Begins a transaction.
     pub(crate) fn begin(&mut self, conn: ConnId, id: &str) {
         let (call, _, reference) = self.execute("BEGIN;");
-        let (request, _) = self.command(conn);
+        let (request, _) = self.expect_command(conn);
         self.reply(
             conn,
             request,
@@ -682,14 +682,14 @@ impl Harness {
     /// Appends a statement; the request that carried it.
     pub(crate) fn append(&mut self, conn: ConnId, id: &str, accepted: u64) -> CommandRequest {
         let (call, _, reference) = self.execute("CREATE SCHEMA a (b I64);");
-        let (request, command) = self.command(conn);
+        let (request, command) = self.expect_command(conn);
         self.reply(conn, request, appended(&reference, id, accepted, 1));
         self.outcome(call);
         command
     }
 
-    pub(crate) fn transaction_attach(&mut self, conn: ConnId) -> (u64, String) {
-        let message = self.sent(conn);
+    pub(crate) fn expect_transaction_attach(&mut self, conn: ConnId) -> (u64, String) {
+        let message = self.expect_sent(conn);
         match message.request {
             ClientRequest::AttachTransactionRequest(attach) => {
                 (message.request_id, attach.transaction_id)
@@ -704,7 +704,7 @@ impl Harness {
     /// reference.
     pub(crate) fn redirected(&mut self, conn: ConnId, uri: &str) -> (ConnId, CallId, String) {
         let (call, _, reference) = self.execute("CREATE SCHEMA a (b I64);");
-        let (id, _) = self.command(conn);
+        let (id, _) = self.expect_command(conn);
         let leader = Some(endpoints("n", Some(uri)));
         self.reply(conn, id, redirect(&reference, leader));
         let (next, origin) = self.opened();
@@ -715,7 +715,7 @@ impl Harness {
 
     /// Completes the command that is the next message on a connection.
     pub(crate) fn complete(&mut self, conn: ConnId, call: CallId, reference: &str) {
-        let (id, command) = self.command(conn);
+        let (id, command) = self.expect_command(conn);
         assert_eq!(command.execution_reference, reference);
         self.reply(conn, id, completed(reference));
         self.outcome(call);
@@ -723,13 +723,13 @@ impl Harness {
 
     // ---- time
 
-    fn pass_to(&mut self, to: u64) {
+    fn advance_to(&mut self, to: u64) {
         let mut idle = 0;
-        while let Some(at) = self.next_wakeup().filter(|at| *at <= to) {
-            self.now = self.now.max(at);
+        while let Some(due) = self.next_wakeup().filter(|due| *due <= to) {
+            self.now = self.now.max(due);
             self.engine.wake(self.time());
             self.pump();
-            if self.next_wakeup().is_some_and(|at| at <= self.now) {
+            if self.next_wakeup().is_some_and(|due| due <= self.now) {
                 idle += 1;
                 assert!(idle < 10, "a wake-up that stays due");
             } else {
@@ -742,11 +742,11 @@ impl Harness {
     }
 
     /// Advances time while answering probes. Returns all other requests sent.
-    pub(crate) fn quiet(&mut self, conn: ConnId, time: u64) -> Vec<ClientMessage> {
+    pub(crate) fn advance_collecting(&mut self, conn: ConnId, time: u64) -> Vec<ClientMessage> {
         let end = self.now + time;
         let mut rest = Vec::new();
         loop {
-            self.pass_to((self.now + REQUEST_TIMEOUT / 4).min(end));
+            self.advance_to((self.now + REQUEST_TIMEOUT / 4).min(end));
             for message in self.all_sent(conn) {
                 if message.request == ClientRequest::ListDomainsRequest {
                     self.reply(conn, message.request_id, domain_list(&["d"]));
@@ -761,7 +761,7 @@ impl Harness {
     }
 
     /// Advances time, firing each timer on schedule.
-    pub(crate) fn pass(&mut self, time: u64) {
-        self.pass_to(self.now + time);
+    pub(crate) fn advance(&mut self, time: u64) {
+        self.advance_to(self.now + time);
     }
 }

@@ -46,7 +46,7 @@ impl Sender {
     fn send(&mut self, member: Option<Member>) -> (Arc<Ticket>, u64) {
         let (ticket, call) = self.start(member);
         assert_eq!(Some(self.harness.submitted(call)), ticket.identity());
-        (ticket, self.harness.batch(self.conn).0)
+        (ticket, self.harness.expect_batch(self.conn).0)
     }
 
     fn complete(&mut self, request: u64) {
@@ -73,7 +73,7 @@ impl Sender {
     }
 
     /// Returns the identities of the failures that a flush has collected.
-    fn read(&mut self, flush: FlushId) -> Vec<u64> {
+    fn expect_read(&mut self, flush: FlushId) -> Vec<u64> {
         let failures = self.harness.engine.read_flush(self.ledger, flush);
         failures
             .listed()
@@ -83,12 +83,12 @@ impl Sender {
 
     fn unreported(&mut self) -> Vec<u64> {
         let flush = self.flush();
-        self.read(flush)
+        self.expect_read(flush)
     }
 
     /// Lets time pass, and returns the failed batches that each new warning counts.
     fn warnings_after(&mut self, time: u64) -> Vec<u64> {
-        self.harness.quiet(self.conn, time);
+        self.harness.advance_collecting(self.conn, time);
         let records = self.harness.engine.take_records();
         records
             .iter()
@@ -180,7 +180,7 @@ fn every_flush_has_the_failures_that_it_waited_for() {
     sender.harness.engine.dismiss(&ticket);
     for (flush, call) in flushes.into_iter().zip(calls) {
         sender.harness.result(call).unwrap();
-        assert_eq!(sender.read(flush), [1]);
+        assert_eq!(sender.expect_read(flush), [1]);
         sender
             .harness
             .engine
@@ -195,7 +195,7 @@ fn only_failures_that_were_read_are_acknowledged() {
     let mut sender = Sender::new();
     sender.send_failing();
     let flush = sender.flush();
-    assert_eq!(sender.read(flush), [1]);
+    assert_eq!(sender.expect_read(flush), [1]);
     sender.send_failing();
     assert_eq!(
         sender.unreported(),
@@ -242,17 +242,17 @@ fn warnings_are_delayed_and_rate_limited() {
 fn overdue_batch_is_logged_once() {
     let mut sender = Sender::new();
     let (_, request) = sender.send(None);
-    sender.harness.pass(900 * MS);
+    sender.harness.advance(900 * MS);
     sender.complete(request);
     sender.send(None);
     assert_eq!(sender.harness.next_wakeup(), Some(sender.harness.now + SEC));
-    sender.harness.pass(SEC - 1);
+    sender.harness.advance(SEC - 1);
     assert_eq!(sender.harness.engine.take_records(), []);
-    sender.harness.pass(1);
+    sender.harness.advance(1);
     let records = sender.harness.engine.take_records();
     assert!(matches!(&records[..], [record] if record.message.contains("consumer")));
     sender.send(None);
-    sender.harness.quiet(sender.conn, 60 * SEC);
+    sender.harness.advance_collecting(sender.conn, 60 * SEC);
     assert_eq!(sender.harness.engine.take_records(), []);
 }
 

@@ -43,12 +43,12 @@ fn reference_and_position_are_sent_unchanged() {
     };
     let execution = prepare(&mut harness, "STOP;", options).unwrap();
     let call = harness.call(Call::Execute(execution));
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     assert_eq!(first.execution_reference, REFERENCE);
     assert_eq!(first.expected_transaction_position, Some(4));
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (request, second) = harness.command(conn);
+    let (request, second) = harness.expect_command(conn);
     assert_eq!(second, first);
     harness.reply(conn, request, completed(REFERENCE));
     assert_eq!(harness.outcome(call).reference.as_deref(), Some(REFERENCE));
@@ -68,7 +68,7 @@ fn explicit_preview_overrides_latest() {
     };
     let execution = prepare(&mut harness, "COMMIT;", options).unwrap();
     harness.call(Call::Execute(execution));
-    let (_, commit) = harness.command(conn);
+    let (_, commit) = harness.expect_command(conn);
     assert_eq!(commit.expected_preview, Some(reviewed));
     assert_eq!(commit.expected_transaction_position, Some(2));
 }
@@ -113,7 +113,7 @@ fn outcome_reports_final_transaction_status() {
     harness.lose(conn);
     let (call, _, _) = harness.execute("STOP;");
     let conn = harness.reconnected();
-    let (request, _) = harness.transaction_attach(conn);
+    let (request, _) = harness.expect_transaction_attach(conn);
     let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, request, transaction_finished(expired.clone()));
     // The command waited for the attach reply, so it was never sent.
@@ -125,7 +125,7 @@ fn outcome_reports_final_transaction_status() {
     let (call, _, _) = harness.execute("REVERT;");
     assert_eq!(harness.outcome(call).transaction, Some(expired));
     let (call, _, reference) = harness.execute("STOP;");
-    let (request, command) = harness.command(conn);
+    let (request, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, None);
     harness.reply(conn, request, completed(&reference));
     assert_eq!(harness.outcome(call).transaction, None);
@@ -137,13 +137,13 @@ fn unadmitted_append_reports_final_status() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (call, _, reference) = harness.execute("STOP;");
-    let (_, append) = harness.command(conn);
+    let (_, append) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (request, _) = harness.transaction_attach(conn);
+    let (request, _) = harness.expect_transaction_attach(conn);
     let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, request, transaction_finished(expired.clone()));
-    let (request, resent_request) = harness.command(conn);
+    let (request, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, append);
     harness.reply(
         conn,
@@ -170,11 +170,14 @@ fn domain_option_keeps_selection() {
     };
     let same_domain_execution = prepare(&mut harness, "STOP;", options).unwrap();
     harness.call(Call::Execute(other_domain_execution));
-    let (request, command) = harness.command(conn);
+    let (request, command) = harness.expect_command(conn);
     assert_eq!(command.domain.as_deref(), Some("annex"));
     harness.reply(conn, request, completed(&command.execution_reference));
     harness.call(Call::Execute(same_domain_execution));
-    assert_ne!(harness.command(conn).1.domain.as_deref(), Some("annex"));
+    assert_ne!(
+        harness.expect_command(conn).1.domain.as_deref(),
+        Some("annex")
+    );
 }
 
 // rule: X-2, D-1
@@ -194,13 +197,13 @@ fn bound_command_never_runs_outside_transaction() {
             .collect();
         let appended_one = prepare(&mut harness, "STOP;", options()).unwrap();
         let call = harness.call(Call::Execute(appended_one));
-        let (request, command) = harness.command(conn);
+        let (request, command) = harness.expect_command(conn);
         assert_eq!(command.expected_transaction_position, Some(0));
         let reply = appended(&command.execution_reference, &id, 1, 1);
         harness.reply(conn, request, reply);
         harness.outcome(call);
         let (call, ..) = harness.execute(ends);
-        let (request, command) = harness.command(conn);
+        let (request, command) = harness.expect_command(conn);
         // One waits behind the end of the transaction, the others come later.
         let queued_call = harness.call(Call::Execute(late_executions[0]));
         harness.reply(conn, request, completed(&command.execution_reference));
@@ -226,7 +229,7 @@ fn bound_command_never_runs_outside_transaction() {
         harness.sends_nothing(conn);
         let read_execution = prepare(&mut harness, "SHOW SCHEMAS;", options()).unwrap();
         harness.call(Call::Execute(read_execution));
-        harness.command(conn);
+        harness.expect_command(conn);
         (harness, conn) = Harness::connected();
     }
 }
@@ -242,13 +245,13 @@ fn append_is_recovered_after_transaction_ends() {
     };
     let execution = prepare(&mut harness, "STOP;", options).unwrap();
     let call = harness.call(Call::Execute(execution));
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     let finished = transaction_in("t", TransactionState::TransactionReverted, 1);
     harness.reply(conn, attach, transaction_finished(finished));
-    let (request, resent_request) = harness.command(conn);
+    let (request, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(
         conn,
@@ -269,7 +272,7 @@ fn selection_is_restored_after_transaction() {
         };
         let begin = prepare(&mut harness, "BEGIN;", options).unwrap();
         let call = harness.call(Call::Execute(begin));
-        let (request, command) = harness.command(conn);
+        let (request, command) = harness.expect_command(conn);
         let mut status = transaction("t", 0);
         status.domain = "x".into();
         let reply = bound(completed(&command.execution_reference), status);
@@ -280,7 +283,7 @@ fn selection_is_restored_after_transaction() {
             harness.lose(conn);
             let call = harness.call(Call::Execute(transaction_execution));
             conn = harness.reconnected();
-            let (attach, _) = harness.transaction_attach(conn);
+            let (attach, _) = harness.expect_transaction_attach(conn);
             let mut finished = transaction_in("t", TransactionState::TransactionExpired, 0);
             finished.domain = "x".into();
             harness.reply(conn, attach, transaction_finished(finished));
@@ -289,13 +292,13 @@ fn selection_is_restored_after_transaction() {
             harness.outcome(call);
         } else {
             let (call, ..) = harness.execute(ends);
-            let (request, command) = harness.command(conn);
+            let (request, command) = harness.expect_command(conn);
             assert_eq!(command.domain.as_deref(), Some("x"));
             harness.reply(conn, request, completed(&command.execution_reference));
             harness.outcome(call);
         }
         harness.execute("CREATE SCHEMA a (b I64);");
-        let (_, command) = harness.command(conn);
+        let (_, command) = harness.expect_command(conn);
         assert_eq!(command.domain.as_deref(), Some("d"), "after {ends}");
     }
 }
@@ -312,7 +315,7 @@ fn error_reports_whether_command_was_sent() {
     assert!(unsent(harness.fails(call, ErrorKind::Deadline)));
     let call = harness.call(Call::Execute(execution));
     let conn = harness.reconnected();
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.stop(call, Stop::Deadline);
     assert!(!unsent(harness.fails(call, ErrorKind::Deadline)));
     harness.lose(conn);
@@ -355,9 +358,9 @@ fn recovery_sends_only_supplied_parameters() {
     harness.fails(call, ErrorKind::Uncertain);
     harness.sends_nothing(conn);
     // A COMMIT's preview does.
-    for (of, is_sent) in [("u", false), ("t", true)] {
+    for (transaction_id, is_sent) in [("u", false), ("t", true)] {
         let options = PrepareOptions {
-            preview: Some(preview(of, 1, 1)),
+            preview: Some(preview(transaction_id, 1, 1)),
             ..options(Some(1))
         };
         let commit = prepare(&mut harness, "COMMIT;", options).unwrap();
@@ -367,9 +370,12 @@ fn recovery_sends_only_supplied_parameters() {
             harness.sends_nothing(conn);
             continue;
         }
-        let (request, command) = harness.command(conn);
+        let (request, command) = harness.expect_command(conn);
         assert_eq!(command.expected_transaction_position, Some(1));
-        assert_eq!(command.expected_preview, Some(preview(of, 1, 1)));
+        assert_eq!(
+            command.expected_preview,
+            Some(preview(transaction_id, 1, 1))
+        );
         let status = transaction_in("t", TransactionState::TransactionCommitted, 1);
         harness.reply(conn, request, bound(completed(REFERENCE), status));
         harness.outcome(call);
@@ -381,7 +387,7 @@ fn recovery_sends_only_supplied_parameters() {
     };
     let execution = prepare(&mut harness, "STOP;", other).unwrap();
     harness.call(Call::Execute(execution));
-    let (_, sent_command) = harness.command(conn);
+    let (_, sent_command) = harness.expect_command(conn);
     assert_eq!(sent_command.expected_transaction_position, None);
 }
 
@@ -411,7 +417,7 @@ fn sent_parameters_are_reported() {
     let sent_cell = harness.engine.sent_params(execution).unwrap();
     assert_eq!(sent_cell.get(), None);
     harness.call(Call::Execute(execution));
-    let (_, commit) = harness.command(conn);
+    let (_, commit) = harness.expect_command(conn);
     let sent = sent_cell.get().unwrap();
     assert_eq!(sent.position, commit.expected_transaction_position);
     assert_eq!(sent.preview, commit.expected_preview);
@@ -439,7 +445,7 @@ fn combined_commit_omits_preview() {
         harness.begin(conn, "t");
         harness.append(conn, "t", 1);
         harness.execute(query);
-        let (_, commit) = harness.command(conn);
+        let (_, commit) = harness.expect_command(conn);
         assert_eq!(commit.expected_transaction_position, Some(1));
         assert_eq!(commit.expected_preview.is_some(), expects, "{query}");
     }
@@ -451,7 +457,7 @@ fn malformed_command_is_not_retried() {
     for (code, malformed) in [(11, true), (13, true), (14, false)] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("STOP;");
-        harness.command(conn);
+        harness.expect_command(conn);
         let message = "no good".into();
         harness.close(conn, Cause::Status { code, message });
         if malformed {
@@ -460,7 +466,7 @@ fn malformed_command_is_not_retried() {
             harness.call(Call::Execute(execution));
         }
         let conn = harness.reconnected();
-        let (_, command) = harness.command(conn);
+        let (_, command) = harness.expect_command(conn);
         assert_eq!(command.execution_reference, reference);
     }
 }
@@ -478,7 +484,7 @@ fn combined_statements_recover_outside_transaction() {
         let execution = prepare(&mut harness, "STOP; COMMIT;", options).unwrap();
         let call = harness.call(Call::Execute(execution));
         if is_sent {
-            let (_, command) = harness.command(conn);
+            let (_, command) = harness.expect_command(conn);
             assert_eq!(command.expected_transaction_position, position);
         } else {
             // It may have run in a transaction of the earlier session.
@@ -499,12 +505,12 @@ fn append_recovers_in_recovered_transaction() {
     };
     let begin = prepare(&mut harness, "BEGIN;", options(OTHER, None)).unwrap();
     let call = harness.call(Call::Execute(begin));
-    let (request, _) = harness.command(conn);
+    let (request, _) = harness.expect_command(conn);
     harness.reply(conn, request, bound(completed(OTHER), transaction("t", 0)));
     harness.outcome(call);
     let append = prepare(&mut harness, "STOP;", options(REFERENCE, Some(0))).unwrap();
     harness.call(Call::Execute(append));
-    let (_, command) = harness.command(conn);
+    let (_, command) = harness.expect_command(conn);
     assert_eq!(command.execution_reference, REFERENCE);
     assert_eq!(command.expected_transaction_position, Some(0));
 }
@@ -515,7 +521,7 @@ fn own_append_can_be_recovered() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (first, _, reference) = harness.execute("STOP;");
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.stop(first, Stop::Deadline);
     harness.fails(first, ErrorKind::Deadline);
     let options = PrepareOptions {
@@ -527,9 +533,9 @@ fn own_append_can_be_recovered() {
     let call = harness.call(Call::Execute(second_execution));
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (request, _) = harness.transaction_attach(conn);
+    let (request, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, request, transaction_attached(transaction("t", 0)));
-    let (_, command) = harness.command(conn);
+    let (_, command) = harness.expect_command(conn);
     assert_eq!(command.execution_reference, reference);
     assert!(harness.is_waiting(call));
 }

@@ -12,8 +12,8 @@ use crate::harness::{Harness, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 fn connected_producer() -> (Harness, ConnId, EndpointId, u64) {
     let (mut harness, conn) = Harness::connected();
-    let (producer, wire) = harness.producer(conn);
-    (harness, conn, producer, wire)
+    let (producer, open_id) = harness.producer(conn);
+    (harness, conn, producer, open_id)
 }
 
 fn result(harness: &mut Harness, producer: EndpointId, submission: u64) -> SubmissionResult {
@@ -30,8 +30,8 @@ fn begin_restoration(
     let call = harness.call(Call::Submit(producer, content(1000)));
     assert!(harness.is_waiting(call));
     let conn = harness.reconnected();
-    let (wire, open) = harness.open_ingestor(conn);
-    (conn, call, wire, open)
+    let (open_id, open) = harness.expect_open_ingestor(conn);
+    (conn, call, open_id, open)
 }
 
 fn assert_reopen_required(harness: &mut Harness, producer: EndpointId, reason: ReopenReason) {
@@ -60,10 +60,10 @@ fn open_reply_must_match_request() {
     for (index, change) in changes.into_iter().enumerate() {
         let (mut harness, conn) = Harness::connected();
         let call = harness.open(Role::Producer, "orders");
-        let (wire, _) = harness.open_ingestor(conn);
+        let (open_id, _) = harness.expect_open_ingestor(conn);
         let mut opened = ingestor("d", "orders");
         change(&mut opened);
-        harness.reply(conn, wire, producer_opened(opened));
+        harness.reply(conn, open_id, producer_opened(opened));
         assert!(harness.is_reset(conn), "{index}");
         harness.fails(call, ErrorKind::Protocol);
     }
@@ -79,14 +79,14 @@ fn open_request_fields() {
     open_request.batches = 1024;
     open_request.bytes = 32 << 20;
     let call = harness.call(Call::Open(Role::Producer, open_request.clone()));
-    let (wire, open) = harness.open_ingestor(conn);
+    let (open_id, open) = harness.expect_open_ingestor(conn);
     assert_eq!((&*open.domain, &*open.ingestor), ("d", "orders"));
     assert_eq!(open.expected_fields, open_request.fields);
     assert_eq!(open.max_outstanding_batches, 1024);
     assert_eq!(open.max_outstanding_bytes, 32 << 20);
     let mut opened = ingestor("d", "orders");
     opened.fields = open_request.fields.clone();
-    harness.reply(conn, wire, producer_opened(opened.clone()));
+    harness.reply(conn, open_id, producer_opened(opened.clone()));
     let Ok(CallResult::Endpoint(id, contract)) = harness.result(call) else {
         panic!()
     };
@@ -112,7 +112,7 @@ fn open_names_its_own_domain() {
     let (call, ..) = harness.execute("USE other;");
     harness.outcome(call);
     harness.open(Role::Producer, "i");
-    assert_eq!(harness.open_ingestor(conn).1.domain, "d");
+    assert_eq!(harness.expect_open_ingestor(conn).1.domain, "d");
 }
 
 // rule: P-1, B-12
@@ -149,16 +149,16 @@ fn refusals_are_reported() {
         (ProducerRefusal::InvalidLimits, OpenRefusal::InvalidLimits),
         (ProducerRefusal::InTransaction, OpenRefusal::InTransaction),
     ];
-    for (wire, expected) in cases {
+    for (open_id, expected) in cases {
         let (mut harness, conn) = Harness::connected();
         let call = harness.open(Role::Producer, "i");
-        let (id, _) = harness.open_ingestor(conn);
-        harness.reply(conn, id, producer_refused(wire));
+        let (id, _) = harness.expect_open_ingestor(conn);
+        harness.reply(conn, id, producer_refused(open_id));
         let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.refusal, Some(expected));
         harness.frame(conn, admission(id, ProducerAdmission::Suspended));
         harness.frame(conn, producer_ended(id, ProducerEndReason::Relocated));
-        harness.pass(5 * SEC);
+        harness.advance(5 * SEC);
         harness.sends_nothing(conn);
         assert!(!harness.is_reset(conn));
     }
@@ -169,7 +169,7 @@ fn refusals_are_reported() {
 fn long_refusal_is_truncated() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
-    let (id, _) = harness.open_ingestor(conn);
+    let (id, _) = harness.expect_open_ingestor(conn);
     let mut refusal = producer_refused(ProducerRefusal::DomainStopped);
     if let ReplyBody::OpenIngestorOutcome(outcome) = &mut refusal {
         outcome.message = "m".repeat(300_000);
@@ -185,21 +185,21 @@ fn long_refusal_is_truncated() {
 fn frames_right_after_open_are_handled() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
-    let (wire, _) = harness.open_ingestor(conn);
+    let (open_id, _) = harness.expect_open_ingestor(conn);
     // The producer is not registered yet.
     harness.frame(
         conn,
-        producer_ended(wire + 5, ProducerEndReason::DomainStopped),
+        producer_ended(open_id + 5, ProducerEndReason::DomainStopped),
     );
-    harness.frame(conn, admission(wire + 5, ProducerAdmission::Suspended));
-    harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
-    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    harness.frame(conn, admission(open_id + 5, ProducerAdmission::Suspended));
+    harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
+    harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
     let producer = harness.endpoint(call);
     assert_eq!(
         harness.engine.admission(producer),
         ProducerAdmission::Suspended
     );
-    harness.frame(conn, admission(wire + 1, ProducerAdmission::Open));
+    harness.frame(conn, admission(open_id + 1, ProducerAdmission::Open));
     assert_eq!(
         harness.engine.admission(producer),
         ProducerAdmission::Suspended,
@@ -207,13 +207,16 @@ fn frames_right_after_open_are_handled() {
     );
     harness.frame(
         conn,
-        producer_ended(wire + 1, ProducerEndReason::DomainStopped),
+        producer_ended(open_id + 1, ProducerEndReason::DomainStopped),
     );
     assert_eq!(
         harness.engine.endpoint_state(producer),
         EndpointState::Active
     );
-    harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
+    harness.frame(
+        conn,
+        producer_ended(open_id, ProducerEndReason::DomainStopped),
+    );
     assert_reopen_required(&mut harness, producer, ReopenReason::DomainStopped);
     assert!(!harness.is_reset(conn));
 }
@@ -224,12 +227,12 @@ fn initially_suspended_producer_waits() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.admission = ProducerAdmission::Suspended;
-    let (producer, wire) = harness.producer_with(conn, opened);
+    let (producer, open_id) = harness.producer_with(conn, opened);
     harness.submit(producer, 1);
-    harness.pass(SEC);
+    harness.advance(SEC);
     harness.sends_nothing(conn);
-    harness.frame(conn, admission(wire, ProducerAdmission::Open));
-    assert_eq!(harness.batch(conn).2, content(1));
+    harness.frame(conn, admission(open_id, ProducerAdmission::Open));
+    assert_eq!(harness.expect_batch(conn).2, content(1));
 }
 
 // rule: P-2, P-8
@@ -238,33 +241,33 @@ fn abandoned_open_is_released() {
     for answer_first in [false, true] {
         let (mut harness, conn) = Harness::connected();
         let call = harness.open(Role::Producer, "i");
-        let (wire, _) = harness.open_ingestor(conn);
+        let (open_id, _) = harness.expect_open_ingestor(conn);
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
-        let cancel = harness.quiet(conn, 0);
+        let cancel = harness.advance_collecting(conn, 0);
         if answer_first {
-            harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+            harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
         }
         for message in cancel {
             let ClientRequest::CancelRequest(cancel) = message.request else {
                 panic!("{message:?}")
             };
-            assert_eq!(cancel.target_request_id, wire);
-            let body = cancel_outcome(wire, CancelState::NotInFlight);
+            assert_eq!(cancel.target_request_id, open_id);
+            let body = cancel_outcome(open_id, CancelState::NotInFlight);
             harness.reply(conn, message.request_id, body);
         }
         if !answer_first {
-            harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+            harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
         }
-        let released = harness.quiet(conn, 0);
+        let released = harness.advance_collecting(conn, 0);
         assert!(
             matches!(&released[..],
                 [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
-                if close.producer == wire),
+                if close.producer == open_id),
             "{released:?}"
         );
         harness.reply(conn, released[0].request_id, producer_closed());
-        assert_eq!(harness.quiet(conn, 5 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
     }
 }
 
@@ -283,19 +286,19 @@ fn oversized_batch_is_not_sent() {
     assert_eq!(harness.engine.pending(producer), []);
     let call = harness.call(Call::Submit(producer, vec![1; 500].into()));
     harness.submitted(call);
-    assert_eq!(harness.batch(conn).2.len(), 500);
+    assert_eq!(harness.expect_batch(conn).2.len(), 500);
 }
 
 // rule: P-4, B-14
 #[test]
 fn credit_is_held_until_outcome_is_taken() {
-    let (mut harness, conn, producer, wire) = connected_producer();
+    let (mut harness, conn, producer, open_id) = connected_producer();
     let first = harness.submit(producer, 1);
     let second = harness.submit(producer, 2);
     assert_ne!(first, second);
-    let (request, target, bytes) = harness.batch(conn);
-    assert_eq!((target, bytes), (wire, content(1)));
-    assert_eq!(harness.batch(conn).2, content(2));
+    let (request, target, bytes) = harness.expect_batch(conn);
+    assert_eq!((target, bytes), (open_id, content(1)));
+    assert_eq!(harness.expect_batch(conn).2, content(2));
     let third = harness.call(Call::Submit(producer, content(3)));
     let fourth = harness.call(Call::Submit(producer, content(4)));
     assert!(harness.is_waiting(third) && harness.is_waiting(fourth));
@@ -316,7 +319,7 @@ fn credit_is_held_until_outcome_is_taken() {
     assert_eq!(outcome.message, "");
     let third = harness.submitted(third);
     assert!(harness.is_waiting(fourth));
-    assert_eq!(harness.batch(conn).2, content(3));
+    assert_eq!(harness.expect_batch(conn).2, content(3));
     assert_eq!(
         harness.engine.pending(producer),
         [(second, false), (third, false)]
@@ -335,13 +338,13 @@ fn submit_waits_for_credit_past_retry_timeout() {
     harness.submit(producer, 2);
     harness.all_sent(conn);
     let third = harness.call(Call::Submit(producer, content(3)));
-    harness.quiet(conn, RETRY_TIMEOUT + SEC);
+    harness.advance_collecting(conn, RETRY_TIMEOUT + SEC);
     assert!(harness.is_waiting(third));
     // The retry timeout starts when the connection is lost.
     harness.lose(conn);
-    harness.pass(RETRY_TIMEOUT - SEC);
+    harness.advance(RETRY_TIMEOUT - SEC);
     assert!(harness.is_waiting(third));
-    harness.pass(2 * SEC);
+    harness.advance(2 * SEC);
     harness.fails(third, ErrorKind::Transport);
 }
 
@@ -360,13 +363,13 @@ fn byte_credit_is_enforced() {
     let oversized_call = harness.call(Call::Submit(producer, vec![8; 201].into()));
     assert!(harness.is_waiting(oversized_call));
     // A smaller batch does not overtake a waiting one.
-    let (request, ..) = harness.batch(conn);
-    harness.batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
+    harness.expect_batch(conn);
     harness.sends_nothing(conn);
     harness.reply(conn, request, batch_completed());
     harness.rejoin(producer, submissions[0]);
     harness.submitted(oversized_call);
-    assert_eq!(harness.batch(conn).2.len(), 201);
+    assert_eq!(harness.expect_batch(conn).2.len(), 201);
 }
 
 // rule: P-4, B-14
@@ -375,8 +378,8 @@ fn release_returns_credit() {
     let (mut harness, conn, producer, _) = connected_producer();
     let first = harness.submit(producer, 1);
     let second = harness.submit(producer, 2);
-    let (one, ..) = harness.batch(conn);
-    harness.batch(conn);
+    let (one, ..) = harness.expect_batch(conn);
+    harness.expect_batch(conn);
     harness.reply(conn, one, batch_completed());
     let now = harness.time();
     let release_result = harness.engine.release_submission(now, producer, first);
@@ -399,11 +402,11 @@ fn release_returns_credit() {
     let third = harness.submit(producer, 3);
     let fourth = harness.call(Call::Submit(producer, content(4)));
     assert!(harness.is_waiting(fourth));
-    let (three, ..) = harness.batch(conn);
+    let (three, ..) = harness.expect_batch(conn);
     harness.reply(conn, three, batch_completed());
     harness.rejoin(producer, third);
     harness.submitted(fourth);
-    harness.batch(conn);
+    harness.expect_batch(conn);
 }
 
 // rule: P-4, B-14
@@ -412,15 +415,15 @@ fn released_credit_returns_with_outcome() {
     let (mut harness, conn, producer, _) = connected_producer();
     let first = harness.submit(producer, 1);
     harness.submit(producer, 2);
-    let (one, ..) = harness.batch(conn);
-    harness.batch(conn);
+    let (one, ..) = harness.expect_batch(conn);
+    harness.expect_batch(conn);
     let now = harness.time();
     harness.engine.release_submission(now, producer, first);
     let third = harness.call(Call::Submit(producer, content(3)));
     assert!(harness.is_waiting(third));
     harness.reply(conn, one, batch_unknown(OutcomeUncertainty::Interrupted));
     harness.submitted(third);
-    assert_eq!(harness.batch(conn).2, content(3));
+    assert_eq!(harness.expect_batch(conn).2, content(3));
 }
 
 // rule: P-5, P-7, C-8, N-8, SM-5
@@ -473,7 +476,7 @@ fn terminal_outcomes_are_not_retried() {
         let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
         let waiting = harness.call(Call::Rejoin(producer, submission));
-        let (request, ..) = harness.batch(conn);
+        let (request, ..) = harness.expect_batch(conn);
         assert!(harness.is_waiting(waiting), "no outcome has arrived yet");
         harness.reply(conn, request, body);
         let outcome = harness.submission(waiting);
@@ -481,7 +484,7 @@ fn terminal_outcomes_are_not_retried() {
         if expected == SubmissionResult::Completed {
             assert_eq!(outcome.message, "");
         }
-        assert_eq!(harness.quiet(conn, 30 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 30 * SEC), []);
         assert_eq!(harness.engine.pending(producer), []);
     }
 }
@@ -493,14 +496,14 @@ fn busy_and_suspended_retry_with_backoff() {
         let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
         let call = harness.call(Call::Rejoin(producer, submission));
-        let (mut request, ..) = harness.batch(conn);
+        let (mut request, ..) = harness.expect_batch(conn);
         let mut waits = Vec::new();
         for _ in 0..5 {
             harness.reply(conn, request, batch_refused(refusal));
             assert!(harness.is_waiting(call));
             let since = harness.now;
             request = loop {
-                if let Some(message) = harness.quiet(conn, 0).pop() {
+                if let Some(message) = harness.advance_collecting(conn, 0).pop() {
                     let ClientRequest::SubmitBatchRequest(batch) = message.request else {
                         panic!()
                     };
@@ -508,7 +511,7 @@ fn busy_and_suspended_retry_with_backoff() {
                     assert_ne!(message.request_id, request);
                     break message.request_id;
                 }
-                harness.pass(MS);
+                harness.advance(MS);
                 assert!(harness.now - since < 10 * SEC);
             };
             waits.push((harness.now - since) / MS);
@@ -527,15 +530,15 @@ fn busy_and_suspended_retry_with_backoff() {
 // rule: P-5, P-6
 #[test]
 fn retry_waits_for_admission() {
-    let (mut harness, conn, producer, wire) = connected_producer();
+    let (mut harness, conn, producer, open_id) = connected_producer();
     harness.submit(producer, 1);
-    let (request, ..) = harness.batch(conn);
-    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let (request, ..) = harness.expect_batch(conn);
+    harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
     harness.reply(conn, request, batch_refused(SubmissionRefusal::Suspended));
-    assert_eq!(harness.quiet(conn, 20 * SEC), []);
-    harness.frame(conn, admission(wire, ProducerAdmission::Open));
-    harness.pass(500 * MS);
-    assert_eq!(harness.batch(conn).2, content(1));
+    assert_eq!(harness.advance_collecting(conn, 20 * SEC), []);
+    harness.frame(conn, admission(open_id, ProducerAdmission::Open));
+    harness.advance(500 * MS);
+    assert_eq!(harness.expect_batch(conn).2, content(1));
     harness.sends_nothing(conn);
 }
 
@@ -545,23 +548,23 @@ fn retried_batch_keeps_credit() {
     let (mut harness, conn, producer, _) = connected_producer();
     harness.submit(producer, 1);
     harness.submit(producer, 2);
-    let (request, ..) = harness.batch(conn);
-    harness.batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
+    harness.expect_batch(conn);
     harness.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
     let third = harness.call(Call::Submit(producer, content(3)));
     assert!(harness.is_waiting(third));
-    harness.pass(SEC);
-    assert_eq!(harness.batch(conn).2, content(1));
+    harness.advance(SEC);
+    assert_eq!(harness.expect_batch(conn).2, content(1));
     assert!(harness.is_waiting(third));
 }
 
 // rule: P-6, SM-5
 #[test]
 fn suspension_pauses_sending() {
-    let (mut harness, conn, producer, wire) = connected_producer();
+    let (mut harness, conn, producer, open_id) = connected_producer();
     let first = harness.submit(producer, 1);
-    let (request, ..) = harness.batch(conn);
-    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let (request, ..) = harness.expect_batch(conn);
+    harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
     assert_eq!(
         harness.engine.admission(producer),
         ProducerAdmission::Suspended
@@ -571,7 +574,7 @@ fn suspension_pauses_sending() {
         EndpointState::Active
     );
     let second = harness.submit(producer, 2);
-    assert_eq!(harness.quiet(conn, 30 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 30 * SEC), []);
     // Outcomes still arrive.
     harness.reply(conn, request, batch_completed());
     assert_eq!(
@@ -579,12 +582,12 @@ fn suspension_pauses_sending() {
         SubmissionResult::Completed
     );
     harness.submit(producer, 3);
-    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
     harness.sends_nothing(conn);
-    harness.frame(conn, admission(wire, ProducerAdmission::Open));
-    harness.frame(conn, admission(wire, ProducerAdmission::Open));
-    assert_eq!(harness.batch(conn).2, content(2));
-    assert_eq!(harness.batch(conn).2, content(3));
+    harness.frame(conn, admission(open_id, ProducerAdmission::Open));
+    harness.frame(conn, admission(open_id, ProducerAdmission::Open));
+    assert_eq!(harness.expect_batch(conn).2, content(2));
+    assert_eq!(harness.expect_batch(conn).2, content(3));
     harness.sends_nothing(conn);
     assert_eq!(harness.engine.pending(producer)[0].0, second);
 }
@@ -611,14 +614,14 @@ fn end_reason_decides_restoration() {
         ),
     ];
     for (reason, expected) in final_reasons {
-        let (mut harness, conn, producer, wire) = connected_producer();
-        harness.frame(conn, producer_ended(wire, reason));
+        let (mut harness, conn, producer, open_id) = connected_producer();
+        harness.frame(conn, producer_ended(open_id, reason));
         assert_reopen_required(&mut harness, producer, expected);
-        harness.pass(5 * SEC);
+        harness.advance(5 * SEC);
         harness.sends_nothing(conn);
         assert!(!harness.is_reset(conn), "the connection stays open");
         // Frames after the end are ignored.
-        harness.frame(conn, admission(wire, ProducerAdmission::Open));
+        harness.frame(conn, admission(open_id, ProducerAdmission::Open));
         assert_reopen_required(&mut harness, producer, expected);
     }
     for reason in [
@@ -626,16 +629,16 @@ fn end_reason_decides_restoration() {
         ProducerEndReason::ShuttingDown,
         ProducerEndReason::OwnerLost,
     ] {
-        let (mut harness, conn, producer, wire) = connected_producer();
-        harness.frame(conn, producer_ended(wire, reason));
+        let (mut harness, conn, producer, open_id) = connected_producer();
+        harness.frame(conn, producer_ended(open_id, reason));
         assert!(matches!(
             harness.engine.endpoint_state(producer),
             EndpointState::Interrupted | EndpointState::Restoring
         ));
         // Restoration needs no call.
-        harness.pass(5 * SEC);
-        let (new_wire, open) = harness.open_ingestor(conn);
-        assert_ne!(new_wire, wire, "under a fresh identity");
+        harness.advance(5 * SEC);
+        let (new_wire, open) = harness.expect_open_ingestor(conn);
+        assert_ne!(new_wire, open_id, "under a fresh identity");
         assert_eq!(open.ingestor, "i");
         assert_eq!(
             harness.engine.endpoint_state(producer),
@@ -647,7 +650,7 @@ fn end_reason_decides_restoration() {
             EndpointState::Active
         );
         harness.submit(producer, 1);
-        let (_, target, _) = harness.batch(conn);
+        let (_, target, _) = harness.expect_batch(conn);
         assert_eq!(target, new_wire);
     }
 }
@@ -655,10 +658,13 @@ fn end_reason_decides_restoration() {
 // rule: P-6, P-5
 #[test]
 fn unsent_batch_is_not_admitted_on_end() {
-    let (mut harness, conn, producer, wire) = connected_producer();
-    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let (mut harness, conn, producer, open_id) = connected_producer();
+    harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
     let unsent = harness.submit(producer, 1);
-    harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
+    harness.frame(
+        conn,
+        producer_ended(open_id, ProducerEndReason::DomainStopped),
+    );
     assert_eq!(
         result(&mut harness, producer, unsent),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
@@ -676,7 +682,7 @@ fn outcome_survives_stopped_wait() {
         let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
         let call = harness.call(Call::Rejoin(producer, submission));
-        let (request, ..) = harness.batch(conn);
+        let (request, ..) = harness.expect_batch(conn);
         harness.stop(call, reason);
         harness.fails(call, kind);
         harness.sends_nothing(conn);
@@ -696,32 +702,32 @@ fn stopped_submit_submitted_nothing() {
     let (mut harness, conn, producer, _) = connected_producer();
     let first = harness.submit(producer, 1);
     harness.submit(producer, 2);
-    let (request, ..) = harness.batch(conn);
-    harness.batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
+    harness.expect_batch(conn);
     let stopped = harness.call(Call::Submit(producer, content(3)));
     harness.stop(stopped, Stop::Deadline);
     harness.fails(stopped, ErrorKind::Deadline);
     harness.reply(conn, request, batch_completed());
     harness.rejoin(producer, first);
-    harness.pass(SEC);
+    harness.advance(SEC);
     harness.sends_nothing(conn);
     assert_eq!(harness.engine.pending(producer).len(), 1);
     harness.submit(producer, 3);
-    assert_eq!(harness.batch(conn).2, content(3));
+    assert_eq!(harness.expect_batch(conn).2, content(3));
 }
 
 // rule: P-8, SM-5
 #[test]
 fn close_waits_for_every_outcome_and_its_reply() {
-    let (mut harness, conn, producer, wire) = connected_producer();
+    let (mut harness, conn, producer, open_id) = connected_producer();
     let first = harness.submit(producer, 1);
-    let (request, ..) = harness.batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
     let close = harness.call(Call::Close(producer));
-    let message = harness.sent(conn);
+    let message = harness.expect_sent(conn);
     let ClientRequest::CloseIngestorRequest(outgoing) = message.request else {
         panic!("{message:?}")
     };
-    assert_eq!(outgoing.producer, wire);
+    assert_eq!(outgoing.producer, open_id);
     assert!(harness.is_waiting(close));
     let late_call = harness.call(Call::Submit(producer, content(2)));
     harness.fails(late_call, ErrorKind::Closed);
@@ -750,7 +756,7 @@ fn close_waits_for_every_outcome_and_its_reply() {
 fn next_retry(harness: &mut Harness, conn: ConnId) -> ClientMessage {
     let since = harness.now;
     loop {
-        if let Some(message) = harness.quiet(conn, 10 * MS).pop() {
+        if let Some(message) = harness.advance_collecting(conn, 10 * MS).pop() {
             assert!(harness.now - since >= 20 * MS, "sent again at once");
             return message;
         }
@@ -767,9 +773,9 @@ fn busy_close_is_retried() {
     ] {
         let (mut harness, conn, producer, _) = connected_producer();
         let submission = harness.submit(producer, 1);
-        let (request, ..) = harness.batch(conn);
+        let (request, ..) = harness.expect_batch(conn);
         let close = harness.call(Call::Close(producer));
-        let mut outgoing = harness.sent(conn);
+        let mut outgoing = harness.expect_sent(conn);
         for _ in 0..3 {
             harness.reply(conn, outgoing.request_id, rejected(rejection));
             assert!(harness.is_waiting(close), "the server has not released it");
@@ -785,7 +791,7 @@ fn busy_close_is_retried() {
             result(&mut harness, producer, submission),
             SubmissionResult::Completed
         );
-        assert_eq!(harness.quiet(conn, 5 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
     }
 }
 
@@ -794,15 +800,15 @@ fn busy_close_is_retried() {
 fn busy_release_is_retried() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
-    let (wire, _) = harness.open_ingestor(conn);
+    let (open_id, _) = harness.expect_open_ingestor(conn);
     // The open may have succeeded; only its reply was too large.
-    harness.reply(conn, wire, rejected(RequestRejection::ReplyTooLarge));
+    harness.reply(conn, open_id, rejected(RequestRejection::ReplyTooLarge));
     harness.fails(call, ErrorKind::Rejected);
-    let mut outgoing = harness.sent(conn);
+    let mut outgoing = harness.expect_sent(conn);
     for _ in 0..3 {
         assert_eq!(
             outgoing.request,
-            ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer: wire })
+            ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer: open_id })
         );
         harness.reply(
             conn,
@@ -812,7 +818,7 @@ fn busy_release_is_retried() {
         outgoing = next_retry(&mut harness, conn);
     }
     harness.reply(conn, outgoing.request_id, producer_closed());
-    assert_eq!(harness.quiet(conn, 5 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
 }
 
 // rule: P-8
@@ -820,7 +826,7 @@ fn busy_release_is_retried() {
 fn close_of_unknown_producer_succeeds() {
     let (mut harness, conn, producer, _) = connected_producer();
     let close = harness.call(Call::Close(producer));
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     harness.reply(conn, id, producer_not_open());
     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
 }
@@ -850,11 +856,11 @@ fn stopped_close_continues() {
 fn close_outlives_request_timeout() {
     let (mut harness, conn, producer, _) = connected_producer();
     harness.submit(producer, 1);
-    harness.batch(conn);
+    harness.expect_batch(conn);
     let close = harness.call(Call::Close(producer));
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     for _ in 0..40 {
-        harness.pass(REQUEST_TIMEOUT / 4);
+        harness.advance(REQUEST_TIMEOUT / 4);
         for message in harness.all_sent(conn) {
             assert_eq!(message.request, ClientRequest::ListDomainsRequest);
             harness.reply(conn, message.request_id, domain_list(&["d"]));
@@ -869,14 +875,14 @@ fn close_outlives_request_timeout() {
 // rule: P-8
 #[test]
 fn freed_producer_is_closed_without_waiting() {
-    let (mut harness, conn, producer, wire) = connected_producer();
+    let (mut harness, conn, producer, open_id) = connected_producer();
     let now = harness.time();
     harness.engine.free_endpoint(now, producer);
-    harness.pass(0);
-    let message = harness.sent(conn);
+    harness.advance(0);
+    let message = harness.expect_sent(conn);
     assert_eq!(
         message.request,
-        ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer: wire })
+        ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer: open_id })
     );
     harness.reply(conn, message.request_id, producer_closed());
 }
@@ -887,13 +893,13 @@ fn loss_leaves_sent_batches_unknown() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 10;
-    let (producer, wire) = harness.producer_with(conn, opened.clone());
+    let (producer, open_id) = harness.producer_with(conn, opened.clone());
     let sent_submission = harness.submit(producer, 1);
     let busy = harness.submit(producer, 2);
-    harness.batch(conn);
-    let (request, ..) = harness.batch(conn);
+    harness.expect_batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
     harness.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
-    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
     let unsent = harness.submit(producer, 3);
     let waiting = harness.call(Call::Rejoin(producer, sent_submission));
     harness.lose(conn);
@@ -920,17 +926,17 @@ fn loss_leaves_sent_batches_unknown() {
     );
     let next = harness.call(Call::Submit(producer, content(4)));
     let conn = harness.reconnected();
-    let (wire, open) = harness.open_ingestor(conn);
+    let (open_id, open) = harness.expect_open_ingestor(conn);
     let requested_batches = Harness::open_request("orders").batches;
     assert_eq!(
         open.max_outstanding_batches, requested_batches,
         "the original limit"
     );
-    harness.reply(conn, wire, producer_opened(opened));
+    harness.reply(conn, open_id, producer_opened(opened));
     harness.submitted(next);
-    let (_, target, bytes) = harness.batch(conn);
-    assert_eq!((target, bytes), (wire, content(4)));
-    harness.pass(SEC);
+    let (_, target, bytes) = harness.expect_batch(conn);
+    assert_eq!((target, bytes), (open_id, content(4)));
+    harness.advance(SEC);
     harness.sends_nothing(conn);
 }
 
@@ -952,10 +958,10 @@ fn restoration_resets_credit() {
         }
         let call = harness.call(Call::Submit(producer, content(200 + round)));
         conn = harness.reconnected();
-        let (wire, _) = harness.open_ingestor(conn);
-        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+        let (open_id, _) = harness.expect_open_ingestor(conn);
+        harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
         let third = harness.submitted(call);
-        let (request, ..) = harness.batch(conn);
+        let (request, ..) = harness.expect_batch(conn);
         harness.reply(conn, request, batch_completed());
         harness.rejoin(producer, third);
     }
@@ -987,19 +993,19 @@ fn changed_endpoint_requires_reopen() {
     ];
     for (change, reason) in changes {
         let (mut harness, conn, producer, _) = connected_producer();
-        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
+        let (conn, call, open_id, _) = begin_restoration(&mut harness, conn, producer);
         let mut opened = ingestor("d", "i");
         change(&mut opened);
-        harness.reply(conn, wire, producer_opened(opened));
+        harness.reply(conn, open_id, producer_opened(opened));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, producer, reason);
         assert_eq!(harness.engine.reopen_reason(producer), Some((reason, None)));
         // The unusable attachment is released.
-        let released = harness.quiet(conn, 0);
+        let released = harness.advance_collecting(conn, 0);
         assert!(
             matches!(&released[..],
                 [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
-                if close.producer == wire),
+                if close.producer == open_id),
             "{released:?}"
         );
         let contract = harness.engine.endpoint_contract(producer).unwrap();
@@ -1034,11 +1040,11 @@ fn refused_restoration_is_final_or_retried() {
     ];
     for (refusal, expected) in final_refusals {
         let (mut harness, conn, producer, _) = connected_producer();
-        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
-        harness.reply(conn, wire, producer_refused(refusal));
+        let (conn, call, open_id, _) = begin_restoration(&mut harness, conn, producer);
+        harness.reply(conn, open_id, producer_refused(refusal));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_eq!(harness.engine.reopen_reason(producer), Some(expected));
-        assert_eq!(harness.quiet(conn, 10 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 10 * SEC), []);
     }
     for refusal in [
         ProducerRefusal::EndpointUnavailable,
@@ -1047,23 +1053,23 @@ fn refused_restoration_is_final_or_retried() {
         ProducerRefusal::NodeCapacityExhausted,
     ] {
         let (mut harness, conn, producer, _) = connected_producer();
-        let (conn, call, mut wire, _) = begin_restoration(&mut harness, conn, producer);
+        let (conn, call, mut open_id, _) = begin_restoration(&mut harness, conn, producer);
         let mut waits = Vec::new();
         for _ in 0..4 {
-            harness.reply(conn, wire, producer_refused(refusal));
+            harness.reply(conn, open_id, producer_refused(refusal));
             let since = harness.now;
-            wire = loop {
+            open_id = loop {
                 assert!(harness.is_waiting(call));
-                if let Some(message) = harness.quiet(conn, 0).pop() {
+                if let Some(message) = harness.advance_collecting(conn, 0).pop() {
                     break message.request_id;
                 }
-                harness.pass(10 * MS);
+                harness.advance(10 * MS);
                 assert!(harness.now - since < 30 * SEC);
             };
             waits.push(harness.now - since);
         }
         assert!(waits[0] >= 10 * MS && waits[3] > waits[0], "{waits:?}");
-        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+        harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
         harness.submitted(call);
     }
 }
@@ -1073,11 +1079,11 @@ fn refused_restoration_is_final_or_retried() {
 fn invalid_restoration_is_not_retried() {
     for defect in DEFECTS {
         let (mut harness, conn, producer, _) = connected_producer();
-        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
-        harness.reply(conn, wire, rejected(defect));
+        let (conn, call, open_id, _) = begin_restoration(&mut harness, conn, producer);
+        harness.reply(conn, open_id, rejected(defect));
         harness.fails(call, ErrorKind::ReopenRequired);
         assert_reopen_required(&mut harness, producer, ReopenReason::ProtocolViolated);
-        assert_eq!(harness.quiet(conn, 30 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 30 * SEC), []);
     }
 }
 
@@ -1086,16 +1092,16 @@ fn invalid_restoration_is_not_retried() {
 fn close_wins_over_restoration_in_flight() {
     for free in [false, true] {
         let (mut harness, conn, producer, _) = connected_producer();
-        let (conn, call, wire, _) = begin_restoration(&mut harness, conn, producer);
+        let (conn, call, open_id, _) = begin_restoration(&mut harness, conn, producer);
         if free {
             let now = harness.time();
             harness.engine.free_endpoint(now, producer);
-            harness.pass(0);
+            harness.advance(0);
         } else {
             let close = harness.call(Call::Close(producer));
             if harness.is_waiting(close) {
-                harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
-                let message = harness.sent(conn);
+                harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
+                let message = harness.expect_sent(conn);
                 harness.reply(conn, message.request_id, producer_closed());
             }
             assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
@@ -1105,15 +1111,15 @@ fn close_wins_over_restoration_in_flight() {
             harness.engine.endpoint_state(producer),
             EndpointState::Closed
         );
-        let before = harness.quiet(conn, 0);
-        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
-        let after = harness.quiet(conn, 0);
+        let before = harness.advance_collecting(conn, 0);
+        harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
+        let after = harness.advance_collecting(conn, 0);
         let closes = before.iter().chain(&after).filter(|message| {
             matches!(&message.request, ClientRequest::CloseIngestorRequest(close)
-                if close.producer == wire)
+                if close.producer == open_id)
         });
         assert_eq!(closes.count(), 1, "{before:?} {after:?}");
-        assert_eq!(harness.quiet(conn, 5 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
     }
 }
 
@@ -1154,20 +1160,20 @@ fn close_completes_on_loss() {
 // rule: P-8, D-1, D-5
 #[test]
 fn producer_stays_on_retired_exchange() {
-    let (mut harness, conn, producer, wire) = connected_producer();
+    let (mut harness, conn, producer, open_id) = connected_producer();
     let first = harness.submit(producer, 1);
-    let (request, ..) = harness.batch(conn);
+    let (request, ..) = harness.expect_batch(conn);
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
     harness.reply(conn, id, redirect(&reference, leader));
     let (next, _) = harness.opened();
     harness.greet(next);
-    let (id, _) = harness.command(next);
+    let (id, _) = harness.expect_command(next);
     harness.sends_nothing(next);
     harness.reply(next, id, completed(&reference));
     harness.outcome(call);
-    harness.pass(5 * SEC);
+    harness.advance(5 * SEC);
     assert!(!harness.is_reset(conn), "kept while a producer is attached");
     harness.reply(conn, request, batch_completed());
     assert_eq!(
@@ -1175,8 +1181,8 @@ fn producer_stays_on_retired_exchange() {
         SubmissionResult::Completed
     );
     harness.submit(producer, 2);
-    let (_, target, _) = harness.batch(conn);
-    assert_eq!(target, wire);
+    let (_, target, _) = harness.expect_batch(conn);
+    assert_eq!(target, open_id);
     harness.sends_nothing(next);
     assert_eq!(
         harness.engine.endpoint_state(producer),
@@ -1185,11 +1191,11 @@ fn producer_stays_on_retired_exchange() {
     // If the retired exchange is lost, the producer is restored on the current one.
     harness.lose(conn);
     let call = harness.call(Call::Submit(producer, content(3)));
-    harness.pass(SEC);
-    let (wire, _) = harness.open_ingestor(next);
-    harness.reply(next, wire, producer_opened(ingestor("d", "i")));
+    harness.advance(SEC);
+    let (open_id, _) = harness.expect_open_ingestor(next);
+    harness.reply(next, open_id, producer_opened(ingestor("d", "i")));
     harness.submitted(call);
-    assert_eq!(harness.batch(next).2, content(3));
+    assert_eq!(harness.expect_batch(next).2, content(3));
     harness.opens_nothing();
 }
 
@@ -1198,19 +1204,19 @@ fn producer_stays_on_retired_exchange() {
 fn retired_exchange_closes_with_last_producer() {
     let (mut harness, conn, producer, _) = connected_producer();
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
     harness.reply(conn, id, redirect(&reference, leader));
     let (next, _) = harness.opened();
     harness.greet(next);
-    let (id, _) = harness.command(next);
+    let (id, _) = harness.expect_command(next);
     harness.reply(next, id, completed(&reference));
     harness.outcome(call);
     let close = harness.call(Call::Close(producer));
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     harness.reply(conn, id, producer_closed());
     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
-    harness.pass(SEC);
+    harness.advance(SEC);
     assert!(harness.is_reset(conn));
     assert!(!harness.is_reset(next));
 }
@@ -1223,7 +1229,7 @@ fn restoration_order() {
     harness.subscription(conn, "s", 1);
     harness.follow(conn, "d", clock(1, paced()));
     let (command, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let submit = harness.call(Call::Submit(producer, content(1)));
     let next = harness.call(Call::NextDelivery(consumer));
@@ -1232,7 +1238,7 @@ fn restoration_order() {
     let conn = harness.reconnected();
     let mut request_order = Vec::new();
     for _ in 0..20 {
-        for message in harness.quiet(conn, 0) {
+        for message in harness.advance_collecting(conn, 0) {
             let id = message.request_id;
             let (label, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -1255,7 +1261,7 @@ fn restoration_order() {
             }
             harness.reply(conn, id, body);
         }
-        harness.pass(100 * MS);
+        harness.advance(100 * MS);
     }
     assert_eq!(
         request_order,
@@ -1271,16 +1277,16 @@ fn restoration_order() {
 fn open_fails_on_violation_and_retries_after_loss() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
-    harness.open_ingestor(conn);
+    harness.expect_open_ingestor(conn);
     harness.frame(conn, b"no frame");
     assert!(harness.is_reset(conn));
     harness.fails(call, ErrorKind::Protocol);
     let (mut harness, conn) = Harness::connected();
     harness.open(Role::Producer, "i");
-    harness.open_ingestor(conn);
+    harness.expect_open_ingestor(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    harness.open_ingestor(conn);
+    harness.expect_open_ingestor(conn);
 }
 
 // rule: F-8, P-8
@@ -1305,7 +1311,7 @@ fn violation_leaves_batches_unknown() {
 fn all_waiters_receive_outcome() {
     let (mut harness, conn, producer, _) = connected_producer();
     let sent_submission = harness.submit(producer, 1);
-    let request = harness.batch(conn).0;
+    let request = harness.expect_batch(conn).0;
     let waiting = [(); 3].map(|()| harness.call(Call::Rejoin(producer, sent_submission)));
     // Releasing the submission does not strand its waiters.
     let now = harness.time();
@@ -1353,7 +1359,7 @@ fn batches_ignore_in_flight_limit() {
         harness.submit(producer, number);
     }
     for number in 0..60 {
-        assert_eq!(harness.batch(conn).2, content(number));
+        assert_eq!(harness.expect_batch(conn).2, content(number));
     }
 }
 
@@ -1370,10 +1376,10 @@ fn mismatched_contract_is_violation() {
     for change in changes {
         let (mut harness, conn) = Harness::connected();
         let call = harness.open(Role::Producer, "i");
-        let (wire, _) = harness.open_ingestor(conn);
+        let (open_id, _) = harness.expect_open_ingestor(conn);
         let mut opened = ingestor("d", "i");
         change(&mut opened);
-        harness.reply(conn, wire, producer_opened(opened));
+        harness.reply(conn, open_id, producer_opened(opened));
         assert!(harness.is_reset(conn));
         harness.fails(call, ErrorKind::Protocol);
     }
@@ -1398,23 +1404,23 @@ fn in_flight_batch_gets_outcome_after_end() {
             ProducerEndReason::Relocated,
             ProducerEndReason::DomainStopped,
         ] {
-            let (mut harness, conn, producer, wire) = connected_producer();
+            let (mut harness, conn, producer, open_id) = connected_producer();
             let submission = harness.submit(producer, 1);
             let call = harness.call(Call::Rejoin(producer, submission));
-            let (request, ..) = harness.batch(conn);
-            harness.frame(conn, producer_ended(wire, reason));
+            let (request, ..) = harness.expect_batch(conn);
+            harness.frame(conn, producer_ended(open_id, reason));
             assert!(harness.is_waiting(call));
             if reason == ProducerEndReason::Relocated {
                 let second_submit = harness.call(Call::Submit(producer, content(2)));
-                harness.pass(SEC);
-                let (wire, _) = harness.open_ingestor(conn);
-                harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+                harness.advance(SEC);
+                let (open_id, _) = harness.expect_open_ingestor(conn);
+                harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
                 harness.submitted(second_submit);
-                harness.batch(conn);
+                harness.expect_batch(conn);
             }
             harness.reply(conn, request, answer.clone());
             assert_eq!(harness.submission(call).result, expected);
-            assert_eq!(harness.quiet(conn, 5 * SEC), []);
+            assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
         }
     }
 }
@@ -1422,10 +1428,13 @@ fn in_flight_batch_gets_outcome_after_end() {
 // rule: P-8
 #[test]
 fn in_flight_batch_is_lost_with_its_exchange() {
-    let (mut harness, conn, producer, wire) = connected_producer();
+    let (mut harness, conn, producer, open_id) = connected_producer();
     let submission = harness.submit(producer, 1);
-    harness.batch(conn);
-    harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
+    harness.expect_batch(conn);
+    harness.frame(
+        conn,
+        producer_ended(open_id, ProducerEndReason::DomainStopped),
+    );
     harness.lose(conn);
     assert_eq!(
         result(&mut harness, producer, submission),
@@ -1436,10 +1445,10 @@ fn in_flight_batch_is_lost_with_its_exchange() {
 // rule: T-8
 #[test]
 fn silence_is_detected_with_pending_batches() {
-    let (mut harness, conn, producer, wire) = connected_producer();
-    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let (mut harness, conn, producer, open_id) = connected_producer();
+    harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
     let unsent = harness.submit(producer, 1);
-    harness.pass(2 * REQUEST_TIMEOUT + SEC);
+    harness.advance(2 * REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
     assert_eq!(
         result(&mut harness, producer, unsent),
@@ -1451,14 +1460,14 @@ fn silence_is_detected_with_pending_batches() {
 #[test]
 fn orphan_release_waits_for_capacity() {
     let (mut harness, conn, producer, _) = connected_producer();
-    let (conn, _, wire, _) = begin_restoration(&mut harness, conn, producer);
+    let (conn, _, open_id, _) = begin_restoration(&mut harness, conn, producer);
     for _ in 0..70 {
         harness.suggest("S");
     }
-    let suggests = harness.quiet(conn, 0);
+    let suggests = harness.advance_collecting(conn, 0);
     let mut opened = ingestor("d", "i");
     opened.generation += 1;
-    harness.reply(conn, wire, producer_opened(opened));
+    harness.reply(conn, open_id, producer_opened(opened));
     let mut released = 0;
     let mut waiting: std::collections::VecDeque<_> = suggests.into();
     while let Some(message) = waiting.pop_front() {
@@ -1467,12 +1476,12 @@ fn orphan_release_waits_for_capacity() {
                 harness.reply(conn, message.request_id, suggestions(&["x"]));
             }
             ClientRequest::CloseIngestorRequest(close) => {
-                assert_eq!(close.producer, wire);
+                assert_eq!(close.producer, open_id);
                 released += 1;
             }
             other => panic!("{other:?}"),
         }
-        waiting.extend(harness.quiet(conn, 0));
+        waiting.extend(harness.advance_collecting(conn, 0));
     }
     assert_eq!(released, 1);
 }
@@ -1488,7 +1497,7 @@ fn attachment_ids_are_per_exchange() {
         let (mut harness, conn) = Harness::connected();
         // Align the request ids of both connections.
         let suggest = harness.suggest("S");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.reply(conn, id, suggestions(&["x"]));
         harness.result(suggest).unwrap();
         let (old_endpoint, old_wire) = match other {
@@ -1497,8 +1506,8 @@ fn attachment_ids_are_per_exchange() {
         };
         let (next, call, reference) = harness.redirected(conn, "http://b:2");
         harness.complete(next, call, &reference);
-        let (new_producer, wire) = harness.producer(next);
-        assert_eq!(wire, old_wire);
+        let (new_producer, open_id) = harness.producer(next);
+        assert_eq!(open_id, old_wire);
         let admissions = |harness: &Harness| {
             (
                 harness.engine.admission(old_endpoint),
@@ -1506,19 +1515,19 @@ fn attachment_ids_are_per_exchange() {
             )
         };
         let (before, _) = admissions(&harness);
-        harness.frame(next, admission(wire, ProducerAdmission::Suspended));
+        harness.frame(next, admission(open_id, ProducerAdmission::Suspended));
         assert_eq!(
             admissions(&harness),
             (before, ProducerAdmission::Suspended),
             "{other:?}"
         );
-        harness.frame(next, admission(wire, ProducerAdmission::Open));
-        harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+        harness.frame(next, admission(open_id, ProducerAdmission::Open));
+        harness.frame(conn, admission(open_id, ProducerAdmission::Suspended));
         assert_eq!(
             harness.engine.admission(new_producer),
             ProducerAdmission::Open
         );
-        harness.frame(conn, admission(wire, ProducerAdmission::Open));
+        harness.frame(conn, admission(open_id, ProducerAdmission::Open));
         assert_eq!(admissions(&harness), (before, ProducerAdmission::Open));
         let (ending_conn, ended_producer, survivor) = if end_new {
             (next, new_producer, old_endpoint)
@@ -1527,7 +1536,7 @@ fn attachment_ids_are_per_exchange() {
         };
         harness.frame(
             ending_conn,
-            producer_ended(wire, ProducerEndReason::DomainStopped),
+            producer_ended(open_id, ProducerEndReason::DomainStopped),
         );
         assert_reopen_required(&mut harness, ended_producer, ReopenReason::DomainStopped);
         assert_eq!(
@@ -1536,8 +1545,8 @@ fn attachment_ids_are_per_exchange() {
         );
         if other == Role::Producer {
             harness.submit(survivor, 1);
-            let (_, target, _) = harness.batch(if end_new { conn } else { next });
-            assert_eq!(target, wire);
+            let (_, target, _) = harness.expect_batch(if end_new { conn } else { next });
+            assert_eq!(target, open_id);
         }
     }
 }
@@ -1571,23 +1580,27 @@ fn cancelled_open_is_released_if_admitted() {
             for stopped in [false, true] {
                 let (mut harness, conn) = Harness::connected();
                 let call = harness.open(role, "x");
-                let wire = harness.sent(conn).request_id;
+                let open_id = harness.expect_sent(conn).request_id;
                 if stopped {
                     harness.stop(call, Stop::Cancelled);
-                    let cancel = harness.sent(conn).request_id;
-                    let body = cancel_outcome(wire, CancelState::Requested);
+                    let cancel = harness.expect_sent(conn).request_id;
+                    let body = cancel_outcome(open_id, CancelState::Requested);
                     harness.reply(conn, cancel, body);
                 }
-                harness.reply(conn, wire, cancelled(stage));
+                harness.reply(conn, open_id, cancelled(stage));
                 harness.fails(call, ErrorKind::Cancelled);
-                let sent_messages = harness.quiet(conn, 0);
+                let sent_messages = harness.advance_collecting(conn, 0);
                 let released: Vec<_> = sent_messages.iter().map(released_attachment).collect();
-                let expected: &[_] = if admitted { &[Some((role, wire))] } else { &[] };
+                let expected: &[_] = if admitted {
+                    &[Some((role, open_id))]
+                } else {
+                    &[]
+                };
                 assert_eq!(released, expected, "{role:?}, {stage:?}");
                 for message in sent_messages {
                     harness.reply(conn, message.request_id, release_answer(role));
                 }
-                assert_eq!(harness.quiet(conn, 5 * SEC), []);
+                assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
                 assert!(!harness.is_reset(conn));
             }
         }
@@ -1615,21 +1628,25 @@ fn cancelled_restoration_is_released_and_retried() {
                     }
                 };
                 let conn = harness.reconnected();
-                let wire = harness.sent(conn).request_id;
+                let open_id = harness.expect_sent(conn).request_id;
                 if closed {
                     let close = harness.call(Call::Close(endpoint));
                     assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
                     harness.fails(call, ErrorKind::Closed);
                 }
-                harness.reply(conn, wire, cancelled(stage));
-                let sent_messages = harness.quiet(conn, 0);
+                harness.reply(conn, open_id, cancelled(stage));
+                let sent_messages = harness.advance_collecting(conn, 0);
                 let released: Vec<_> = sent_messages.iter().map(released_attachment).collect();
-                let expected: &[_] = if admitted { &[Some((role, wire))] } else { &[] };
+                let expected: &[_] = if admitted {
+                    &[Some((role, open_id))]
+                } else {
+                    &[]
+                };
                 assert_eq!(released, expected, "{role:?}, {stage:?}, {closed}");
                 for message in sent_messages {
                     harness.reply(conn, message.request_id, release_answer(role));
                 }
-                let outgoing = harness.quiet(conn, 5 * SEC);
+                let outgoing = harness.advance_collecting(conn, 5 * SEC);
                 if closed {
                     assert_eq!(outgoing, []);
                     continue;
@@ -1637,7 +1654,7 @@ fn cancelled_restoration_is_released_and_retried() {
                 assert!(harness.is_waiting(call));
                 assert_eq!(outgoing.len(), 1, "{outgoing:?}");
                 let new_wire = outgoing[0].request_id;
-                assert_ne!(new_wire, wire);
+                assert_ne!(new_wire, open_id);
                 let body = match role {
                     Role::Producer => producer_opened(ingestor("d", "i")),
                     Role::Consumer => consumer_opened(emitter("d", "e")),
@@ -1673,12 +1690,12 @@ fn freed_endpoint_is_released_with_its_role() {
             }
         }
         let conn = harness.reconnected();
-        let wire = harness.sent(conn).request_id;
+        let open_id = harness.expect_sent(conn).request_id;
         harness.engine.free_endpoint(harness.time(), endpoint);
-        harness.reply(conn, wire, cancelled(CancellationStage::AfterAdmission));
-        let sent_messages = harness.quiet(conn, 0);
+        harness.reply(conn, open_id, cancelled(CancellationStage::AfterAdmission));
+        let sent_messages = harness.advance_collecting(conn, 0);
         let released: Vec<_> = sent_messages.iter().map(released_attachment).collect();
-        assert_eq!(released, [Some((role, wire))]);
+        assert_eq!(released, [Some((role, open_id))]);
     }
 }
 
@@ -1693,7 +1710,7 @@ fn blocked_restoration_hides_no_timer() {
     // The first producer is overdue for restoration until the transaction ends.
     harness.lose(follower);
     harness.submit(producer, 1);
-    let (request, ..) = harness.batch(leader);
+    let (request, ..) = harness.expect_batch(leader);
     harness.reply(leader, request, batch_refused(SubmissionRefusal::Busy));
     let backoff = ingestor("d", "orders").retry_backoff_nanos;
     assert_eq!(harness.next_wakeup(), Some(harness.now + backoff));

@@ -75,12 +75,12 @@ fn open(harness: &mut Harness, conn: ConnId, resource: Open) -> Opened {
             endpoint = Some(id);
             if resource != Open::Producer {
                 let submission = harness.submit(id, 1);
-                harness.batch(conn);
+                harness.expect_batch(conn);
                 call = Some(harness.call(Call::Rejoin(id, submission)));
             }
             if resource == Open::ClosingProducer {
                 call = Some(harness.call(Call::Close(id)));
-                harness.sent(conn);
+                harness.expect_sent(conn);
             }
         }
         Open::Consumer | Open::ReadConsumer | Open::ClosingConsumer => {
@@ -88,10 +88,10 @@ fn open(harness: &mut Harness, conn: ConnId, resource: Open) -> Opened {
             endpoint = Some(id);
             if resource == Open::ReadConsumer {
                 call = Some(harness.call(Call::NextDelivery(id)));
-                harness.read(conn);
+                harness.expect_read(conn);
             } else if resource == Open::ClosingConsumer {
                 call = Some(harness.call(Call::Close(id)));
-                harness.sent(conn);
+                harness.expect_sent(conn);
             }
         }
     }
@@ -102,8 +102,8 @@ fn open(harness: &mut Harness, conn: ConnId, resource: Open) -> Opened {
 /// Counts the times in buckets of width `part`.
 fn histogram(times: &[u64], from: u64, part: u64) -> BTreeMap<u64, usize> {
     let mut histogram = BTreeMap::new();
-    for at in times {
-        *histogram.entry((at - from) / part).or_default() += 1;
+    for time in times {
+        *histogram.entry((time - from) / part).or_default() += 1;
     }
     histogram
 }
@@ -119,7 +119,7 @@ fn reconnects_are_jittered() {
         let mut harness = Harness::with_seed(seed);
         let conn = harness.connect();
         harness.subscription(conn, "s", 1);
-        harness.quiet(conn, MINUTE);
+        harness.advance_collecting(conn, MINUTE);
         harness.call(Call::NextEvent);
         cut = harness.now;
         harness.lose(conn);
@@ -135,7 +135,7 @@ fn reconnects_are_jittered() {
     let tenths = histogram(&first, cut, WINDOW / 10);
     println!("first attempts in each tenth: {tenths:?}");
     assert!(
-        first.iter().all(|at| *at <= cut + WINDOW),
+        first.iter().all(|time| *time <= cut + WINDOW),
         "a quarter of a second at most"
     );
     assert!(tenths.len() == 10, "every tenth is used: {tenths:?}");
@@ -159,7 +159,7 @@ fn ten_minutes(harness: &mut Harness, mut node: impl FnMut(&mut Harness, ConnId)
             node(harness, conn);
         }
         match harness.next_wakeup() {
-            Some(at) if at < end => harness.pass(at.saturating_sub(harness.now)),
+            Some(time) if time < end => harness.advance(time.saturating_sub(harness.now)),
             _ => return attempts,
         }
     }
@@ -181,7 +181,7 @@ fn reconnect_rate_is_bounded() {
     ] {
         let (mut harness, conn) = Harness::connected();
         let opened = open(&mut harness, conn, resource);
-        harness.quiet(conn, MINUTE);
+        harness.advance_collecting(conn, MINUTE);
         harness.lose(conn);
         // The host keeps reading after the gap.
         match opened.call.map(|call| harness.result(call)) {
@@ -226,13 +226,13 @@ fn flapping_server_does_not_reset_backoff() {
         }),
         ("finds the restoration malformed", |harness, conn| {
             harness.greet(conn);
-            harness.subscribe(conn);
+            harness.expect_subscribe(conn);
             let (code, message) = (13, "malformed".into());
             harness.close(conn, Cause::Status { code, message });
         }),
         ("restores and resets", |harness, conn| {
             harness.greet(conn);
-            let (id, _) = harness.subscribe(conn);
+            let (id, _) = harness.expect_subscribe(conn);
             let generation = 1000 + conn.0;
             harness.reply(conn, id, opened("s", generation, numbers()));
             harness.lose(conn);
@@ -245,7 +245,7 @@ fn flapping_server_does_not_reset_backoff() {
         ] {
             let (mut harness, conn) = Harness::connected();
             let mut reader = open(&mut harness, conn, resource).call;
-            harness.quiet(conn, MINUTE);
+            harness.advance_collecting(conn, MINUTE);
             harness.lose(conn);
             let (mut gaps, mut ends) = (0, 1);
             let attempts = ten_minutes(&mut harness, |harness, conn| {
@@ -288,7 +288,7 @@ fn flapping_server_does_not_starve_others() {
     let mut harness = Harness::new(&["http://a:1", "http://b:2"]);
     let conn = harness.connect();
     harness.subscription(conn, "s", 1);
-    harness.quiet(conn, MINUTE);
+    harness.advance_collecting(conn, MINUTE);
     harness.lose(conn);
     let mut dialed_origins = Vec::new();
     let conn = loop {
@@ -302,7 +302,7 @@ fn flapping_server_does_not_starve_others() {
         harness.lose(conn);
     };
     assert_eq!(dialed_origins, ["http://a:1", "http://b:2"]);
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
 }
 
@@ -311,7 +311,7 @@ fn flapping_server_does_not_starve_others() {
 fn repeated_calls_do_not_defeat_backoff() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    harness.quiet(conn, MINUTE);
+    harness.advance_collecting(conn, MINUTE);
     harness.lose(conn);
     harness.event();
     let end = harness.now + 10 * MINUTE;
@@ -319,7 +319,7 @@ fn repeated_calls_do_not_defeat_backoff() {
     while harness.now < end {
         // Each call asks for a session at once, and waits for it no longer than a moment.
         let call = harness.call(Call::NextEvent);
-        harness.pass(20 * MS);
+        harness.advance(20 * MS);
         harness.stop(call, nervix_engine::Stop::Deadline);
         harness.fails(call, ErrorKind::Deadline);
         while harness.will_open() {
@@ -338,7 +338,7 @@ fn served_call_resets_backoff() {
     let (mut harness, mut conn) = Harness::connected();
     for _ in 0..20 {
         let (call, _, reference) = harness.execute(CREATE);
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         harness.reply(conn, id, completed(&reference));
         harness.outcome(call);
         let cut = harness.now;
@@ -359,7 +359,7 @@ fn stable_connection_resets_backoff() {
     harness.call(Call::NextEvent);
     let mut conn = conn;
     for _ in 0..20 {
-        harness.quiet(conn, 2 * SEC);
+        harness.advance_collecting(conn, 2 * SEC);
         let cut = harness.now;
         harness.lose(conn);
         let (next, _) = harness.reopened();
@@ -401,7 +401,7 @@ fn refused_restorations_are_rate_limited() {
             harness.fails(submit, ErrorKind::Transport);
             submit = harness.call(Call::Submit(producer, content(1)));
         }
-        for message in harness.quiet(conn, 0) {
+        for message in harness.advance_collecting(conn, 0) {
             let (resource, body) = match message.request {
                 ClientRequest::SubscribeRequest(_) => ("subscription", not_opened("not now")),
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -443,7 +443,7 @@ fn refused_restorations_are_rate_limited() {
             reported_clock += 1;
             clocks = harness.call(Call::NextClockEvent);
         }
-        harness.pass(10 * MS);
+        harness.advance(10 * MS);
     }
     assert!(harness.is_waiting(next) && !harness.is_reset(conn));
     assert_eq!(attempt_times.len(), 4, "{attempt_times:?}");
@@ -479,7 +479,7 @@ fn idle_resources_stay_open() {
         let (mut harness, conn) = Harness::connected();
         let opened = open(&mut harness, conn, resource);
         assert_eq!(
-            harness.quiet(conn, 10 * REQUEST_TIMEOUT),
+            harness.advance_collecting(conn, 10 * REQUEST_TIMEOUT),
             [],
             "{resource:?}"
         );
@@ -500,9 +500,9 @@ fn dead_connection_is_detected_within_two_timeouts() {
             let (mut harness, conn) = Harness::connected();
             let opened = open(&mut harness, conn, resource);
             if resource != Open::ClosingConsumer {
-                harness.quiet(conn, idle * REQUEST_TIMEOUT / 10);
+                harness.advance_collecting(conn, idle * REQUEST_TIMEOUT / 10);
             }
-            harness.pass(2 * REQUEST_TIMEOUT);
+            harness.advance(2 * REQUEST_TIMEOUT);
             assert!(harness.is_reset(conn), "{resource:?} after {idle}");
             match resource {
                 Open::Subscription => {
@@ -548,13 +548,13 @@ fn silence_is_detected_on_full_exchange() {
     for _ in 0..32 {
         let (consumer, _) = harness.consumer(conn);
         calls.push(harness.call(Call::NextDelivery(consumer)));
-        harness.read(conn);
+        harness.expect_read(conn);
         let (producer, _) = harness.producer(conn);
         harness.call(Call::Close(producer));
-        harness.sent(conn);
+        harness.expect_sent(conn);
     }
     harness.watch.probes_when_full = true;
-    harness.pass(2 * REQUEST_TIMEOUT);
+    harness.advance(2 * REQUEST_TIMEOUT);
     assert!(harness.is_reset(conn));
     for call in calls {
         harness.fails(call, ErrorKind::Interrupted);
@@ -574,7 +574,7 @@ fn consumer_close_obeys_request_timeout() {
         // The session is alive, and this request alone is forgotten.
         assert!(harness.is_waiting(closing_consumer) && !harness.is_reset(conn));
         harness.frame(conn, rows("s", 1, 1, 0..1));
-        harness.pass(SEC);
+        harness.advance(SEC);
     }
     assert!(harness.is_reset(conn));
     assert!(matches!(
@@ -590,10 +590,10 @@ fn unanswered_batch_waits_indefinitely() {
     let (mut harness, conn) = Harness::connected();
     let (producer, _) = harness.producer(conn);
     let submission = harness.submit(producer, 1);
-    let (batch, ..) = harness.batch(conn);
+    let (batch, ..) = harness.expect_batch(conn);
     for _ in 0..10 {
         let call = harness.call(Call::Rejoin(producer, submission));
-        assert_eq!(harness.quiet(conn, REQUEST_TIMEOUT), []);
+        assert_eq!(harness.advance_collecting(conn, REQUEST_TIMEOUT), []);
         harness.stop(call, nervix_engine::Stop::Deadline);
         let error = harness.fails(call, ErrorKind::Deadline);
         assert!(error.message.contains("stays with the producer"), "{error}");
@@ -613,7 +613,7 @@ fn calls_time_out_without_server() {
     let (mut harness, conn) = Harness::connected();
     let (producer, _) = harness.producer(conn);
     let (sent_call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let start = harness.now;
     let (unwritten, ..) = harness.execute("CREATE SCHEMA b (b I64);");
@@ -675,16 +675,16 @@ fn all_loss_causes_are_reported_alike() {
         let (producer, _) = harness.producer(conn);
         let (consumer, _) = harness.consumer(conn);
         let submission = harness.submit(producer, 1);
-        harness.batch(conn);
+        harness.expect_batch(conn);
         let delivery = harness.deliver(conn, consumer, 1, 1);
         let settle = harness.settle(&delivery, nervix_engine::Decision::Ack);
-        harness.settlement(conn);
+        harness.expect_settlement(conn);
         let next = harness.call(Call::NextDelivery(consumer));
-        harness.read(conn);
+        harness.expect_read(conn);
         let (command, _, reference) = harness.execute(CREATE);
-        let (_, first) = harness.command(conn);
+        let (_, first) = harness.expect_command(conn);
         let suggest = harness.suggest("S");
-        harness.sent(conn);
+        harness.expect_sent(conn);
         end(&mut harness, conn);
         harness.sends_nothing(conn);
         assert!(harness.is_waiting(command), "repeated until it is known");
@@ -708,11 +708,11 @@ fn all_loss_causes_are_reported_alike() {
         assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
         // Stopping the call reports an unknown outcome and the reference to recover it with.
         let conn = harness.reconnected();
-        harness.clock_attach(conn);
-        harness.subscribe(conn);
-        harness.open_ingestor(conn);
-        harness.open_emitter(conn);
-        let (_, resent_request) = harness.command(conn);
+        harness.expect_clock_attach(conn);
+        harness.expect_subscribe(conn);
+        harness.expect_open_ingestor(conn);
+        harness.expect_open_emitter(conn);
+        let (_, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, first);
         harness.shut_down();
         let error = harness.fails(command, ErrorKind::Uncertain);
@@ -727,7 +727,7 @@ fn reads_are_not_cached() {
     let show = "SHOW CREATE RELAY r;";
     let read = |harness: &mut Harness, answer: &str| {
         let (call, _, reference) = harness.execute(show);
-        let (id, sent_command) = harness.command(conn);
+        let (id, sent_command) = harness.expect_command(conn);
         assert_eq!(
             (
                 &*sent_command.query,
@@ -744,7 +744,7 @@ fn reads_are_not_cached() {
     };
     assert_eq!(read(&mut harness, "as it was").message, "as it was");
     let (call, _, reference) = harness.execute("ALTER RELAY r SET CAPACITY 5;");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
     // A lagging node may return older data. Replies are passed on unchanged.
@@ -755,17 +755,17 @@ fn reads_are_not_cached() {
     harness.frame(conn, leadership(led_by("http://b:2")));
     assert_eq!(read(&mut harness, "as it was").message, "as it was");
     harness.opens_nothing();
-    assert_eq!(harness.quiet(conn, MINUTE), []);
+    assert_eq!(harness.advance_collecting(conn, MINUTE), []);
 }
 
 /// Answers the request that restores an endpoint, which has to be the next one.
 fn restored(harness: &mut Harness, conn: ConnId, resource: Open) {
     if resource == Open::Producer {
-        let (wire, _) = harness.open_ingestor(conn);
-        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+        let (open_id, _) = harness.expect_open_ingestor(conn);
+        harness.reply(conn, open_id, producer_opened(ingestor("d", "i")));
     } else {
-        let (wire, _) = harness.open_emitter(conn);
-        harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+        let (open_id, _) = harness.expect_open_emitter(conn);
+        harness.reply(conn, open_id, consumer_opened(emitter("d", "e")));
     }
 }
 
@@ -833,7 +833,7 @@ fn malformed_restoration_backs_off() {
         for (code, grows) in [(11, true), (13, true), (14, false)] {
             let (mut harness, mut conn) = Harness::connected();
             let opened = open(&mut harness, conn, resource);
-            harness.quiet(conn, MINUTE);
+            harness.advance_collecting(conn, MINUTE);
             harness.lose(conn);
             if let Some(call) = opened.call {
                 harness.fails(call, ErrorKind::Interrupted);
@@ -843,11 +843,11 @@ fn malformed_restoration_backs_off() {
                 conn = harness.reconnected();
                 let reconnected_at = harness.now;
                 while harness.all_sent(conn).is_empty() {
-                    harness.pass(10 * MS);
+                    harness.advance(10 * MS);
                 }
                 waits.push(harness.now - reconnected_at);
                 // Long enough for the connection to count as stable.
-                harness.pass(3 * SEC);
+                harness.advance(3 * SEC);
                 let message = "no good".into();
                 harness.close(conn, Cause::Status { code, message });
             }

@@ -21,7 +21,7 @@ fn request_ids_are_unique_and_nonzero() {
     let mut ids = Vec::new();
     for _ in 0..10 {
         let call = harness.suggest("S");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.reply(conn, id, suggestions(&["x"]));
         harness.result(call).unwrap();
         ids.push(id);
@@ -61,7 +61,7 @@ fn replies_find_their_requests_in_any_order() {
 fn unsolicited_bodies_complete_no_request() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     let bodies = [
         notice("hello"),
         leadership(leads_itself()),
@@ -101,11 +101,11 @@ fn unsolicited_bodies_complete_no_request() {
 fn unmatched_reply_is_discarded() {
     let (mut harness, conn) = Harness::connected();
     let cancelled_call = harness.suggest("gone");
-    let old = harness.sent(conn).request_id;
+    let old = harness.expect_sent(conn).request_id;
     harness.stop(cancelled_call, Stop::Deadline);
     harness.fails(cancelled_call, ErrorKind::Deadline);
     let call = harness.suggest("S");
-    let mut id = harness.sent(conn).request_id;
+    let mut id = harness.expect_sent(conn).request_id;
     if id == old + 1 {
         // The first message cancelled the abandoned request.
         let next = harness.all_sent(conn);
@@ -133,7 +133,7 @@ fn loss_ends_all_requests() {
         let (mut harness, conn) = Harness::connected();
         let first = harness.suggest("a");
         let second = harness.suggest("b");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         match case {
             0 => harness.lose(conn),
             1 => harness.frame(conn, ending(SessionEndReason::ServerShuttingDown)),
@@ -221,22 +221,22 @@ fn busy_request_is_retried() {
     ] {
         let (mut harness, conn) = Harness::connected();
         let suggest = harness.suggest("S");
-        let first = harness.sent(conn);
+        let first = harness.expect_sent(conn);
         harness.reply(conn, first.request_id, rejected(refusal));
         assert!(harness.is_waiting(suggest));
-        harness.pass(2 * SEC);
-        let second = harness.sent(conn);
+        harness.advance(2 * SEC);
+        let second = harness.expect_sent(conn);
         assert_eq!(second.request, first.request);
         assert_ne!(second.request_id, first.request_id);
         harness.reply(conn, second.request_id, suggestions(&["x"]));
         harness.result(suggest).unwrap();
 
         let (call, _, _) = harness.execute("CREATE SCHEMA a (b I64);");
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         harness.reply(conn, id, rejected(refusal));
         assert!(harness.is_waiting(call));
-        harness.pass(2 * SEC);
-        let (resent_id, resent_request) = harness.command(conn);
+        harness.advance(2 * SEC);
+        let (resent_id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, command);
         assert_ne!(resent_id, id);
         harness.reply(conn, resent_id, completed(&command.execution_reference));
@@ -255,7 +255,7 @@ fn busy_retries_back_off() {
             if let Some(message) = harness.all_sent(conn).pop() {
                 break message;
             }
-            harness.pass(10 * MS);
+            harness.advance(10 * MS);
         };
         times.push(harness.now);
         harness.reply(
@@ -275,16 +275,16 @@ fn invalid_request_is_not_retried() {
     for rejection in DEFECTS {
         let (mut harness, conn) = Harness::connected();
         let suggest = harness.suggest("S");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.reply(conn, id, rejected(rejection));
         let error = harness.fails(suggest, ErrorKind::Rejected);
         assert!(error.message.contains("not now"), "{error}");
         let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         harness.reply(conn, id, rejected(rejection));
         let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.reference, Some(reference));
-        harness.pass(30 * SEC);
+        harness.advance(30 * SEC);
         harness.sends_nothing(conn);
     }
 }
@@ -301,7 +301,7 @@ fn truncation_preserves_advice() {
     };
     let (mut harness, conn) = Harness::connected();
     let (call, _, _) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, long_rejection(RequestRejection::InvalidRequest));
     let error = harness.fails(call, ErrorKind::Rejected);
     assert!(error.message.len() < 3000, "{}", error.message.len());
@@ -311,7 +311,7 @@ fn truncation_preserves_advice() {
     assert!(error.message.contains("): mmm"));
 
     let (call, _, _) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, long_rejection(RequestRejection::ReplyTooLarge));
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert!(error.message.len() < 3000, "{}", error.message.len());
@@ -325,18 +325,18 @@ fn truncation_preserves_advice() {
 fn reply_too_large_leaves_command_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     harness.reply(conn, id, rejected(RequestRejection::ReplyTooLarge));
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert_eq!(error.reference.as_deref(), Some(&*reference));
     let retry = harness.call(nervix_engine::Call::Execute(execution));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, command);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(retry);
 
     let suggest = harness.suggest("S");
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     harness.reply(conn, id, rejected(RequestRejection::ReplyTooLarge));
     harness.fails(suggest, ErrorKind::Rejected);
 }
@@ -347,7 +347,7 @@ fn unread_events_do_not_block_replies() {
     let (mut harness, conn) = Harness::with_buffer_limit(64 << 10);
     harness.subscription(conn, "s", 1);
     let call = harness.suggest("S");
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     for offset in 0..10_000 {
         harness.frame(conn, rows("s", 1, 1, offset..offset + 1));
     }
@@ -365,10 +365,10 @@ fn stop_sends_cancel_request() {
     for order in 0..4 {
         let (mut harness, conn) = Harness::connected();
         let call = harness.suggest("S");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
-        let cancel = harness.sent(conn);
+        let cancel = harness.expect_sent(conn);
         assert_ne!(cancel.request_id, id);
         assert_eq!(
             cancel.request,
@@ -403,7 +403,7 @@ fn stop_sends_cancel_request() {
         assert!(harness.watch.conns[&conn].flights.is_empty());
         // The session is still usable.
         let call = harness.suggest("T");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.reply(conn, id, suggestions(&["y"]));
         harness.result(call).unwrap();
     }
@@ -414,9 +414,9 @@ fn stop_sends_cancel_request() {
 fn cancel_requires_cancel_outcome() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
-    harness.sent(conn);
+    harness.expect_sent(conn);
     harness.stop(call, Stop::Cancelled);
-    let cancel = harness.sent(conn);
+    let cancel = harness.expect_sent(conn);
     // Another kind of reply under the cancellation's identity breaks the protocol.
     harness.reply(conn, cancel.request_id, suggestions(&["x"]));
     assert!(harness.is_reset(conn));
@@ -427,7 +427,7 @@ fn cancel_requires_cancel_outcome() {
 fn server_cancellation_is_reported() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     harness.reply(conn, id, cancelled(CancellationStage::AfterAdmission));
     let error = harness.error(call);
     assert!(
@@ -437,7 +437,7 @@ fn server_cancellation_is_reported() {
     assert_eq!(error.reference.as_deref(), Some(&*reference));
     // It may still take effect, so it is recovered with the same reference.
     let call = harness.call(nervix_engine::Call::Execute(execution));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, command);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
@@ -449,7 +449,7 @@ fn stopped_command_is_recovered() {
     for is_late in [true, false] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         harness.stop(call, Stop::Cancelled);
         let error = harness.fails(call, ErrorKind::Cancelled);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
@@ -477,8 +477,8 @@ fn stopped_command_is_recovered() {
             "late {is_late}: {:?}",
             harness.result(retry)
         );
-        harness.pass(SEC);
-        let (new, resent_request) = harness.command(conn);
+        harness.advance(SEC);
+        let (new, resent_request) = harness.expect_command(conn);
         assert_ne!(new, id);
         assert_eq!(resent_request, command);
         harness.reply(
@@ -502,7 +502,7 @@ fn stopped_command_is_recovered() {
 fn wrong_reply_type_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     harness.reply(conn, id, domain_list(&["d"]));
     harness.fails(call, ErrorKind::Protocol);
     assert!(harness.is_reset(conn));
@@ -561,7 +561,7 @@ fn unrequested_replies_complete_nothing() {
     for body in unrequested_replies() {
         let (mut harness, conn) = Harness::connected();
         let call = harness.suggest("S");
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.reply(conn, id + 1, body.clone());
         assert!(harness.is_waiting(call) && !harness.is_reset(conn));
         harness.no_event();
@@ -577,12 +577,12 @@ fn unrequested_replies_complete_nothing() {
 fn request_timeout_ends_connection() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
-    harness.sent(conn);
-    harness.pass(REQUEST_TIMEOUT - 1);
+    harness.expect_sent(conn);
+    harness.advance(REQUEST_TIMEOUT - 1);
     assert!(!harness.is_reset(conn));
     // Other traffic is no reply.
     harness.frame(conn, notice("still here"));
-    harness.pass(2 * MS);
+    harness.advance(2 * MS);
     assert!(harness.is_reset(conn));
     if !harness.is_waiting(call) {
         harness.fails(call, ErrorKind::Transport);

@@ -55,7 +55,7 @@ fn subscribe_uses_dedicated_request() {
     let (mut harness, conn) = Harness::connected();
     let statement = "CREATE SUBSCRIPTION s TO r DROPPING WHERE a = 'x;y'";
     let (call, _, _) = harness.execute(&format!(" {statement} ; "));
-    let (id, subscribe) = harness.subscribe(conn);
+    let (id, subscribe) = harness.expect_subscribe(conn);
     assert_eq!(subscribe.domain, "d");
     assert_eq!(subscribe.subscription_type, SubscriptionType::Row);
     let sent_statement = subscribe.statement.trim().trim_end_matches(';').trim();
@@ -83,7 +83,7 @@ fn subscription_needs_domain() {
 fn refused_opening_is_failed_outcome() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.reply(conn, id, not_opened("there is no relay r"));
     let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Failed);
@@ -109,7 +109,7 @@ fn rows_right_after_open_are_delivered() {
     // Rows before the opening reply are ignored.
     harness.frame(conn, rows("s", 3, 1, 0..1));
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.frame(conn, rows("s", 3, 1, 1..2));
     harness.reply(conn, id, opened("s", 3, numbers()));
     harness.frame(conn, rows("s", 3, 1, 2..4));
@@ -147,7 +147,7 @@ fn late_end_of_old_generation() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-    let (id, name) = harness.unsubscribe(conn);
+    let (id, name) = harness.expect_unsubscribe(conn);
     assert_eq!(name, "s");
     harness.reply(conn, id, deleted("s", 1));
     harness.outcome(call);
@@ -159,7 +159,7 @@ fn late_end_of_old_generation() {
     harness.no_event();
     // The later generation is kept.
     let conn = reconnect(&mut harness, conn);
-    harness.subscribe(conn);
+    harness.expect_subscribe(conn);
 }
 
 // rule: S-4, B-7
@@ -221,7 +221,7 @@ fn ended_subscription_can_be_deleted() {
     harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
     let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
     if harness.is_waiting(call) {
-        let (id, _) = harness.unsubscribe(conn);
+        let (id, _) = harness.expect_unsubscribe(conn);
         harness.reply(conn, id, deleted("s", 1));
     }
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
@@ -273,7 +273,7 @@ fn nothing_follows_deletion() {
     harness.subscription(conn, "s", 1);
     harness.frame(conn, rows("s", 1, 1, 0..1));
     let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-    let (id, _) = harness.unsubscribe(conn);
+    let (id, _) = harness.expect_unsubscribe(conn);
     harness.frame(conn, rows("s", 1, 1, 1..2));
     harness.reply(conn, id, deleted("s", 1));
     let outcome = harness.outcome(call);
@@ -287,7 +287,7 @@ fn nothing_follows_deletion() {
     assert_eq!(harness.event().generation, 2);
     // And the first is not opened again.
     let conn = reconnect(&mut harness, conn);
-    harness.subscribe(conn);
+    harness.expect_subscribe(conn);
     harness.sends_nothing(conn);
 }
 
@@ -297,7 +297,7 @@ fn deleting_unknown_subscription_fails() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("DELETE SUBSCRIPTION unknown;");
     if harness.is_waiting(call) {
-        let (id, name) = harness.unsubscribe(conn);
+        let (id, name) = harness.expect_unsubscribe(conn);
         assert_eq!(name, "unknown");
         harness.reply(conn, id, not_deleted("there is no such subscription"));
     }
@@ -324,7 +324,7 @@ fn reconnect_reports_gap_and_new_generation() {
     assert_eq!(gap.generation, 1);
     let reader = harness.call(Call::NextEvent);
     let conn = harness.reconnected();
-    let (id, subscribe) = harness.subscribe(conn);
+    let (id, subscribe) = harness.expect_subscribe(conn);
     assert_eq!(subscribe.domain, "d");
     // Generation numbers are per connection, so the same number is a new generation.
     harness.frame(conn, rows("s", 1, 1, 7..8));
@@ -345,7 +345,7 @@ fn reopen_uses_original_domain() {
     let (call, ..) = harness.execute("USE other;");
     harness.outcome(call);
     let conn = reconnect(&mut harness, conn);
-    let (_, subscribe) = harness.subscribe(conn);
+    let (_, subscribe) = harness.expect_subscribe(conn);
     assert_eq!(subscribe.domain, "d");
 }
 
@@ -360,7 +360,7 @@ fn new_generation_has_its_own_schema() {
     let second = harness.event();
     let reader = harness.call(Call::NextEvent);
     let conn = harness.reconnected();
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     let mut schema = numbers();
     schema.fields.push(scalar("more", ScalarType::String));
     harness.reply(conn, id, opened("s", 2, schema.clone()));
@@ -408,7 +408,7 @@ fn refused_reopen_is_reported_and_retried() {
     for attempt in 0..5 {
         let mut sent_messages = Vec::new();
         while sent_messages.is_empty() {
-            harness.pass(20 * MS);
+            harness.advance(20 * MS);
             for message in harness.all_sent(conn) {
                 if matches!(message.request, ClientRequest::ListDomainsRequest) {
                     harness.reply(conn, message.request_id, domain_list(&[]));
@@ -455,9 +455,9 @@ fn unanswered_reopen_is_reported_and_retried() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let conn = reconnect(&mut harness, conn);
-    harness.subscribe(conn);
+    harness.expect_subscribe(conn);
     let reader = harness.call(Call::NextEvent);
-    harness.pass(REQUEST_TIMEOUT + SEC);
+    harness.advance(REQUEST_TIMEOUT + SEC);
     // A request that outlives its timeout ends its session.
     assert!(harness.is_reset(conn));
     match harness.result(reader) {
@@ -466,7 +466,7 @@ fn unanswered_reopen_is_reported_and_retried() {
     }
     harness.call(Call::NextEvent);
     let conn = harness.reconnected();
-    harness.subscribe(conn);
+    harness.expect_subscribe(conn);
 }
 
 // rule: S-7
@@ -475,7 +475,7 @@ fn delete_during_reopen() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let conn = reconnect(&mut harness, conn);
-    let (opening, _) = harness.subscribe(conn);
+    let (opening, _) = harness.expect_subscribe(conn);
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
     let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
     let early_messages = harness.all_sent(conn);
@@ -520,14 +520,14 @@ fn delete_while_detached_is_immediate() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let conn = reconnect(&mut harness, conn);
-    let (opening, _) = harness.subscribe(conn);
+    let (opening, _) = harness.expect_subscribe(conn);
     harness.reply(conn, opening, not_opened("not ready"));
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     harness.sends_nothing(conn);
     let later_events = harness.events();
     assert!(later_events.is_empty(), "{later_events:?}");
-    harness.pass(60 * SEC);
+    harness.advance(60 * SEC);
     for message in harness.all_sent(conn) {
         assert_eq!(message.request, ClientRequest::ListDomainsRequest);
     }
@@ -556,12 +556,12 @@ fn delete_completes_on_loss() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-    harness.unsubscribe(conn);
+    harness.expect_unsubscribe(conn);
     harness.lose(conn);
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
     let conn = harness.reconnected();
-    let (id, subscribe) = harness.subscribe(conn);
+    let (id, subscribe) = harness.expect_subscribe(conn);
     assert!(subscribe.statement.contains("r2"));
     harness.sends_nothing(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
@@ -573,7 +573,7 @@ fn delete_completes_on_loss() {
 fn stopped_create_joins_pending_request() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.sends_nothing(conn);
@@ -591,7 +591,7 @@ fn stopped_create_joins_pending_request() {
 fn stopped_create_recovers_outcome() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.stop(call, Stop::Deadline);
     harness.fails(call, ErrorKind::Deadline);
     for part in encode_server_reply_parts(
@@ -615,11 +615,11 @@ fn stopped_create_recovers_outcome() {
 fn create_is_retried_after_loss() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-    let (_, first) = harness.subscribe(conn);
+    let (_, first) = harness.expect_subscribe(conn);
     harness.lose(conn);
     assert!(harness.is_waiting(call));
     let conn = harness.reconnected();
-    let (id, resent_request) = harness.subscribe(conn);
+    let (id, resent_request) = harness.expect_subscribe(conn);
     assert_eq!(resent_request, first);
     harness.sends_nothing(conn);
     harness.reply(conn, id, opened("s", 3, numbers()));
@@ -655,7 +655,7 @@ fn slow_reader_overflows() {
     harness.subscription(conn, "t", 2);
     harness.frame(conn, rows("t", 2, 2, 0..1));
     let total = overrun(&mut harness, conn);
-    let (id, name) = harness.unsubscribe(conn);
+    let (id, name) = harness.expect_unsubscribe(conn);
     assert_eq!(name, "s");
     // Rows that arrive before the unsubscribe completes are dropped and counted too.
     harness.frame(conn, rows("s", 1, 1, 200..203));
@@ -672,7 +672,7 @@ fn slow_reader_overflows() {
         .collect();
     assert_eq!(others, [0, 1], "no other subscription suffers");
     // It is reopened only after a reconnect.
-    assert_eq!(harness.quiet(conn, 60 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 60 * SEC), []);
     harness.lose(conn);
     harness.events();
     harness.call(Call::NextEvent);
@@ -696,13 +696,13 @@ fn overflow_comes_after_gaps_before_it() {
                 harness.lose(conn);
                 harness.suggest("S");
                 conn = harness.reconnected();
-                let (mut id, _) = harness.subscribe(conn);
+                let (mut id, _) = harness.expect_subscribe(conn);
                 if is_refused {
                     harness.reply(conn, id, not_opened("not ready"));
-                    let suggest = harness.sent(conn).request_id;
+                    let suggest = harness.expect_sent(conn).request_id;
                     harness.reply(conn, suggest, suggestions(&["x"]));
-                    harness.pass(SEC);
-                    id = harness.subscribe(conn).0;
+                    harness.advance(SEC);
+                    id = harness.expect_subscribe(conn).0;
                 }
                 harness.reply(conn, id, opened("s", generation, numbers()));
             }
@@ -754,7 +754,7 @@ fn subscription_buffers_32_mib() {
         harness.sends_nothing(conn);
     }
     harness.frame(conn, large_rows_frame("s", 1, 64 << 10));
-    harness.unsubscribe(conn);
+    harness.expect_unsubscribe(conn);
     let events = harness.events();
     assert_eq!(events.len(), 1, "{events:?}");
     assert!(matches!(events[0].kind, EventKind::Overflow { .. }));
@@ -803,7 +803,7 @@ fn session_limit_evicts_largest_buffer() {
     harness.sends_nothing(conn);
     // With frame overhead, the 128th half MiB exceeds the limit.
     harness.frame(conn, large_rows_frame("s5", 6, half));
-    let (_, name) = harness.unsubscribe(conn);
+    let (_, name) = harness.expect_unsubscribe(conn);
     assert_eq!(name, "s0");
     harness.sends_nothing(conn);
     let events = harness.events();
@@ -848,7 +848,7 @@ fn overflowed_subscription_can_be_replaced() {
         let (mut harness, conn) = small_buffer_harness();
         harness.subscription(conn, "s", 1);
         overrun(&mut harness, conn);
-        let (id, _) = harness.unsubscribe(conn);
+        let (id, _) = harness.expect_unsubscribe(conn);
         if is_answered {
             harness.reply(conn, id, deleted("s", 1));
         }
@@ -880,18 +880,18 @@ fn busy_unsubscribe_is_retried() {
             delete = Some(harness.execute("DELETE SUBSCRIPTION s;").0);
         }
         for _ in 0..3 {
-            let (id, name) = harness.unsubscribe(conn);
+            let (id, name) = harness.expect_unsubscribe(conn);
             assert_eq!(name, "s");
             harness.reply(
                 conn,
                 id,
                 rejected(RequestRejection::TooManyRequestsInFlight),
             );
-            harness.pass(2 * SEC);
+            harness.advance(2 * SEC);
         }
         let delete = delete.unwrap_or_else(|| harness.execute("DELETE SUBSCRIPTION s;").0);
-        harness.pass(2 * SEC);
-        let (id, _) = harness.unsubscribe(conn);
+        harness.advance(2 * SEC);
+        let (id, _) = harness.expect_unsubscribe(conn);
         harness.reply(conn, id, deleted("s", 1));
         assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     }
@@ -904,15 +904,15 @@ fn invalid_unsubscribe_is_not_retried() {
         let (mut harness, conn) = small_buffer_harness();
         harness.subscription(conn, "s", 1);
         overrun(&mut harness, conn);
-        let (id, _) = harness.unsubscribe(conn);
+        let (id, _) = harness.expect_unsubscribe(conn);
         harness.reply(conn, id, rejected(defect));
-        assert_eq!(harness.quiet(conn, 60 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 60 * SEC), []);
         harness.frame(conn, rows("s", 1, 1, 200..201));
         assert!(matches!(harness.event().kind, EventKind::Overflow { .. }));
         harness.no_event();
         // Its host may still ask for it.
         let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-        let (id, _) = harness.unsubscribe(conn);
+        let (id, _) = harness.expect_unsubscribe(conn);
         harness.reply(conn, id, deleted("s", 1));
         assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     }
@@ -925,15 +925,15 @@ fn busy_reopen_is_retried() {
     harness.subscription(conn, "s", 1);
     let conn = reconnect(&mut harness, conn);
     for _ in 0..3 {
-        let (id, _) = harness.subscribe(conn);
+        let (id, _) = harness.expect_subscribe(conn);
         harness.reply(
             conn,
             id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
-        harness.pass(8 * SEC);
+        harness.advance(8 * SEC);
     }
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
     let events = harness.events();
@@ -997,7 +997,7 @@ fn reader_triggers_reconnect() {
     assert!(is_gap(&harness.event()));
     let reader = harness.call(Call::NextEvent);
     let conn = harness.reconnected();
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
     harness.result(reader).unwrap();
@@ -1015,8 +1015,8 @@ fn dedicated_reader(harness: &mut Harness, conn: ConnId, name: &str, generation:
 }
 
 /// Polls a reader without waiting.
-fn poll(harness: &mut Harness, of: &Call) -> Option<CallResult> {
-    let call = harness.call(of.clone());
+fn poll(harness: &mut Harness, request: &Call) -> Option<CallResult> {
+    let call = harness.call(request.clone());
     if harness.is_waiting(call) {
         harness.stop(call, Stop::Deadline);
         harness.fails(call, ErrorKind::Deadline);
@@ -1025,15 +1025,15 @@ fn poll(harness: &mut Harness, of: &Call) -> Option<CallResult> {
     Some(harness.result(call).unwrap())
 }
 
-fn poll_event(harness: &mut Harness, of: &Call) -> Event {
-    match poll(harness, of) {
-        Some(CallResult::Readable) => harness.take_events(subscription_id(of), 1).remove(0),
+fn poll_event(harness: &mut Harness, request: &Call) -> Event {
+    match poll(harness, request) {
+        Some(CallResult::Readable) => harness.take_events(subscription_id(request), 1).remove(0),
         other => panic!("{other:?}"),
     }
 }
 
-fn subscription_id(of: &Call) -> SubscriptionId {
-    match of {
+fn subscription_id(request: &Call) -> SubscriptionId {
+    match request {
         Call::AwaitEvent(id, _) => *id,
         other => panic!("{other:?}"),
     }
@@ -1098,7 +1098,7 @@ fn reader_drains_before_end() {
         harness.frame(conn, rows("s", 1, 1, 0..1));
         if deleted_by_host {
             let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-            let (id, _) = harness.unsubscribe(conn);
+            let (id, _) = harness.expect_unsubscribe(conn);
             harness.reply(conn, id, deleted("s", 1));
             harness.outcome(delete);
         } else {
@@ -1128,14 +1128,14 @@ fn dedicated_reader_resumes_after_overflow() {
     let (mut harness, conn) = small_buffer_harness();
     let s = dedicated_reader(&mut harness, conn, "s", 1);
     let total = overrun(&mut harness, conn);
-    let (id, name) = harness.unsubscribe(conn);
+    let (id, name) = harness.expect_unsubscribe(conn);
     assert_eq!(name, "s");
     harness.reply(conn, id, deleted("s", 1));
     // A reader that does not come back costs the server nothing.
-    assert_eq!(harness.quiet(conn, 60 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 60 * SEC), []);
     assert_eq!(dropped(&poll_event(&mut harness, &s)), total);
     let reader = harness.call(s.clone());
-    let (id, subscribe) = harness.subscribe(conn);
+    let (id, subscribe) = harness.expect_subscribe(conn);
     assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r;");
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
@@ -1153,9 +1153,9 @@ fn overflow_recovery_waits_for_transaction() {
     let total = overrun(&mut harness, conn);
     assert_eq!(dropped(&poll_event(&mut harness, &s)), total);
     let reader = harness.call(s.clone());
-    assert_eq!(harness.quiet(conn, 5 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 5 * SEC), []);
     let (revert, _, reference) = harness.execute("REVERT;");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(
         conn,
         id,
@@ -1165,9 +1165,9 @@ fn overflow_recovery_waits_for_transaction() {
         ),
     );
     harness.outcome(revert);
-    let (id, _) = harness.unsubscribe(conn);
+    let (id, _) = harness.expect_unsubscribe(conn);
     harness.reply(conn, id, deleted("s", 1));
-    let (id, _) = harness.subscribe(conn);
+    let (id, _) = harness.expect_subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
     assert!(matches!(harness.result(reader), Ok(CallResult::Readable)));
@@ -1188,7 +1188,7 @@ fn close_is_immediate_locally() {
             harness.result(reader),
             Ok(CallResult::EndOfStream)
         ));
-        let (id, name) = harness.unsubscribe(conn);
+        let (id, name) = harness.expect_unsubscribe(conn);
         assert_eq!(name, "s");
         harness.frame(conn, rows("s", 1, 1, 1..2));
         if is_lost {
@@ -1224,17 +1224,17 @@ fn close_during_reopen() {
         let s = dedicated_reader(&mut harness, conn, "s", 1);
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (reopen_id, _) = harness.subscribe(conn);
+        let (reopen_id, _) = harness.expect_subscribe(conn);
         harness.close_subscription(subscription_id(&s));
         harness.sends_nothing(conn);
         if opens {
             harness.reply(conn, reopen_id, opened("s", 2, numbers()));
-            let (id, _) = harness.unsubscribe(conn);
+            let (id, _) = harness.expect_unsubscribe(conn);
             harness.reply(conn, id, deleted("s", 2));
         } else {
             harness.reply(conn, reopen_id, not_opened("not ready"));
         }
-        assert_eq!(harness.quiet(conn, 60 * SEC), []);
+        assert_eq!(harness.advance_collecting(conn, 60 * SEC), []);
         harness.no_event();
     }
 }
@@ -1443,20 +1443,20 @@ fn overflow_unsubscribe_waits_for_same_name_open() {
         harness.subscription(conn, "s", 1);
         let delete_id = opens.then(|| {
             let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-            let (delete_id, _) = harness.unsubscribe(conn);
+            let (delete_id, _) = harness.expect_unsubscribe(conn);
             harness.stop(delete, Stop::Deadline);
             harness.error(delete);
             delete_id
         });
         let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-        let (create_id, _) = harness.subscribe(conn);
+        let (create_id, _) = harness.expect_subscribe(conn);
         overrun(&mut harness, conn);
         harness.sends_nothing(conn);
         if let Some(delete_id) = delete_id {
             harness.reply(conn, delete_id, deleted("s", 1));
             harness.reply(conn, create_id, opened("s", 2, numbers()));
             assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
-            assert!(harness.quiet(conn, 5 * SEC).is_empty());
+            assert!(harness.advance_collecting(conn, 5 * SEC).is_empty());
             harness.frame(conn, rows("s", 2, 1, 0..1));
             assert!(harness
                 .events()
@@ -1465,7 +1465,7 @@ fn overflow_unsubscribe_waits_for_same_name_open() {
         } else {
             harness.reply(conn, create_id, not_opened("s is there"));
             assert_eq!(harness.outcome(create).disposition, Disposition::Failed);
-            let (_, name) = harness.unsubscribe(conn);
+            let (_, name) = harness.expect_unsubscribe(conn);
             assert_eq!(name, "s", "the one that overflowed is deleted then");
         }
     }
@@ -1479,13 +1479,13 @@ fn replaced_subscription_is_not_reopened() {
         harness.subscription(conn, "s", 1);
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (mut reopen_id, _) = harness.subscribe(conn);
+        let (mut reopen_id, _) = harness.expect_subscribe(conn);
         let (create, ..) = if is_late {
             harness.reply(conn, reopen_id, not_opened("no relay r"));
             let create = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-            let (create_id, _) = harness.subscribe(conn);
+            let (create_id, _) = harness.expect_subscribe(conn);
             assert!(
-                harness.quiet(conn, SEC).is_empty(),
+                harness.advance_collecting(conn, SEC).is_empty(),
                 "it would take the name before its answer is there"
             );
             reopen_id = create_id;
@@ -1496,17 +1496,17 @@ fn replaced_subscription_is_not_reopened() {
         if is_late {
             harness.reply(conn, reopen_id, opened("s", 2, numbers()));
         } else {
-            let (create_id, _) = harness.subscribe(conn);
+            let (create_id, _) = harness.expect_subscribe(conn);
             harness.reply(conn, create_id, opened("s", 2, numbers()));
             harness.reply(conn, reopen_id, not_opened("s exists"));
         }
         assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
-        let requests = harness.quiet(conn, 8 * SEC);
+        let requests = harness.advance_collecting(conn, 8 * SEC);
         assert!(requests.is_empty(), "{requests:?}");
         harness.events();
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (_, reconnect) = harness.subscribe(conn);
+        let (_, reconnect) = harness.expect_subscribe(conn);
         assert_eq!(reconnect.statement, "CREATE SUBSCRIPTION s TO r2;");
         harness.sends_nothing(conn);
     }
@@ -1518,18 +1518,18 @@ fn delete_during_open() {
     for opens in [true, false] {
         let (mut harness, conn) = Harness::connected();
         let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-        let (opening, _) = harness.subscribe(conn);
+        let (opening, _) = harness.expect_subscribe(conn);
         harness.stop(create, Stop::Cancelled);
         harness.fails(create, ErrorKind::Cancelled);
         let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
         let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-        harness.pass(SEC);
+        harness.advance(SEC);
         harness.sends_nothing(conn);
         assert!(harness.is_waiting(delete), "the open is still in flight");
         if opens {
             harness.reply(conn, opening, opened("s", 1, numbers()));
             harness.frame(conn, rows("s", 1, 1, 0..1));
-            let (delete_id, name) = harness.unsubscribe(conn);
+            let (delete_id, name) = harness.expect_unsubscribe(conn);
             assert_eq!(name, "s");
             harness.sends_nothing(conn);
             harness.reply(conn, delete_id, deleted("s", 1));
@@ -1539,7 +1539,7 @@ fn delete_during_open() {
             assert_eq!(harness.outcome(delete).disposition, Disposition::Failed);
         }
         // Only now its name is used again.
-        let (opening, subscribe) = harness.subscribe(conn);
+        let (opening, subscribe) = harness.expect_subscribe(conn);
         assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r2;");
         harness.reply(conn, opening, opened("s", 2, numbers()));
         assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
@@ -1558,15 +1558,15 @@ fn delete_targets_pending_replacement() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-    let (opening, _) = harness.subscribe(conn);
+    let (opening, _) = harness.expect_subscribe(conn);
     harness.stop(create, Stop::Deadline);
     harness.fails(create, ErrorKind::Deadline);
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-    harness.pass(SEC);
+    harness.advance(SEC);
     harness.sends_nothing(conn);
     harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
     harness.reply(conn, opening, opened("s", 2, numbers()));
-    let (delete_id, _) = harness.unsubscribe(conn);
+    let (delete_id, _) = harness.expect_unsubscribe(conn);
     harness.reply(conn, delete_id, deleted("s", 2));
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     harness.events();
@@ -1593,7 +1593,7 @@ fn retired_exchange_rows_are_ignored() {
         EventKind::Interrupted { .. }
     ));
     // Generations are per connection, and the schema may differ on the new one.
-    let (opening, _) = harness.subscribe(next);
+    let (opening, _) = harness.expect_subscribe(next);
     harness.frame(conn, rows("s", 1, 1, 0..1));
     harness.reply(next, opening, opened("s", 1, mixed_schema(false)));
     harness.complete(next, call, &reference);
@@ -1625,7 +1625,7 @@ fn retired_exchange_leadership_is_ignored() {
     let (next, call, reference) = harness.redirected(conn, "http://b:2");
     harness.complete(next, call, &reference);
     let (call, _, reference) = harness.execute("CREATE SCHEMA c (d I64);");
-    let (id, _) = harness.command(next);
+    let (id, _) = harness.expect_command(next);
     harness.reply(next, id, redirect(&reference, None));
     harness.frame(conn, leadership(leads_itself()));
     harness.frame(conn, leadership(led_by("http://b:2")));
@@ -1646,12 +1646,12 @@ fn pending_delete_completes_on_redirect() {
     harness.producer(conn);
     harness.frame(conn, rows("s", 1, 1, 0..1));
     let (delete, execution, _) = harness.execute("DELETE SUBSCRIPTION s;");
-    let (delete_id, _) = harness.unsubscribe(conn);
+    let (delete_id, _) = harness.expect_unsubscribe(conn);
     harness.stop(delete, Stop::Cancelled);
     harness.fails(delete, ErrorKind::Cancelled);
     let (next, call, reference) = harness.redirected(conn, "http://b:2");
     // Only the remaining subscription is reopened.
-    let (opening, subscribe) = harness.subscribe(next);
+    let (opening, subscribe) = harness.expect_subscribe(next);
     assert!(subscribe.statement.contains("kept"));
     harness.reply(next, opening, opened("kept", 1, numbers()));
     harness.complete(next, call, &reference);
@@ -1676,13 +1676,13 @@ fn pending_open_is_retried_on_redirect() {
     let (mut harness, conn) = Harness::connected();
     harness.producer(conn);
     let (create, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
-    let (left, _) = harness.subscribe(conn);
+    let (left, _) = harness.expect_subscribe(conn);
     harness.stop(create, Stop::Cancelled);
     harness.fails(create, ErrorKind::Cancelled);
     let (next, call, reference) = harness.redirected(conn, "http://b:2");
     harness.complete(next, call, &reference);
     let create = harness.call(Call::Execute(execution));
-    let (opening, _) = harness.subscribe(next);
+    let (opening, _) = harness.expect_subscribe(next);
     harness.reply(conn, left, opened("s", 1, numbers()));
     assert!(
         harness.is_waiting(create),
@@ -1704,7 +1704,7 @@ fn duplicate_generation_is_violation() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
-    let (opening, _) = harness.subscribe(conn);
+    let (opening, _) = harness.expect_subscribe(conn);
     harness.reply(conn, opening, opened("s", 1, numbers()));
     assert!(harness.is_reset(conn));
     assert!(harness.is_waiting(create), "asked for again");
@@ -1722,7 +1722,7 @@ fn duplicate_generation_is_violation() {
     harness.call(Call::NextEvent);
     let conn = harness.reconnected();
     for answered_name in ["s", "u"] {
-        let (opening, subscribe) = harness.subscribe(conn);
+        let (opening, subscribe) = harness.expect_subscribe(conn);
         assert!(subscribe.statement.contains(answered_name));
         assert!(!harness.is_reset(conn));
         harness.reply(conn, opening, opened("s", 2, numbers()));

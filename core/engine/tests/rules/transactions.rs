@@ -34,7 +34,7 @@ fn assert_lost(harness: &mut Harness, conn: ConnId) {
         assert!(outcome.decided_locally, "{query}");
         assert_ne!(outcome.disposition, Disposition::Completed, "{query}");
     }
-    assert_eq!(harness.quiet(conn, 10 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 10 * SEC), []);
     let (call, ..) = harness.execute("REVERT;");
     assert!(harness.outcome(call).decided_locally);
     let (command, _) = run(harness, conn, CREATE, completed);
@@ -51,7 +51,7 @@ fn run(
     answer: impl FnOnce(&str) -> ReplyBody,
 ) -> (CommandRequest, std::sync::Arc<nervix_engine::Outcome>) {
     let (call, _, reference) = harness.execute(query);
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     harness.reply(conn, id, answer(&reference));
     (command, harness.outcome(call))
 }
@@ -113,7 +113,7 @@ fn begin_without_open_transaction_is_violation() {
     for state in end_states {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute("BEGIN;");
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         let answer = match &state {
             None => completed(&reference),
             Some(state) => bound(completed(&reference), transaction_in("t", state.clone(), 0)),
@@ -123,7 +123,7 @@ fn begin_without_open_transaction_is_violation() {
         // It may have begun, and is asked about again.
         assert!(harness.is_waiting(call));
         let conn = harness.reconnected();
-        let (id, resent_request) = harness.command(conn);
+        let (id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request.execution_reference, reference);
         harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
         harness.outcome(call);
@@ -136,7 +136,7 @@ fn begin_without_open_transaction_is_violation() {
 fn append_to_wrong_transaction_is_violation() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, appended(&reference, "other", 1, 9));
     assert!(harness.is_reset(conn));
     assert!(harness.is_waiting(call));
@@ -169,7 +169,7 @@ fn multiple_statements_share_one_request() {
     let (mut harness, conn) = harness_in_transaction();
     let query = "CREATE SCHEMA a (b I64); CREATE SCHEMA c (d I64);";
     let (call, _, reference) = harness.execute(query);
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.query, query);
     assert_eq!(command.expected_transaction_position, Some(0));
     let mut body = appended(&reference, "t", 2, 1);
@@ -247,7 +247,7 @@ fn stale_preview_is_not_refreshed() {
         });
         assert_ne!(commit.expected_preview.as_ref(), Some(&current));
         assert_eq!(reported_outcome.disposition, Disposition::PreviewStale);
-        harness.pass(5 * SEC);
+        harness.advance(5 * SEC);
         harness.sends_nothing(conn);
         assert!(is_held(&mut harness), "the transaction stays open");
     }
@@ -331,7 +331,7 @@ fn commit_survives_interruptions() {
     let (mut harness, conn) = harness_in_transaction();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute("COMMIT;");
-    let (id, first) = harness.command(conn);
+    let (id, first) = harness.expect_command(conn);
     assert_eq!(first.expected_preview, Some(preview("t", 1, 1)));
     harness.reply(
         conn,
@@ -341,7 +341,7 @@ fn commit_survives_interruptions() {
             transaction_in("t", TransactionState::TransactionCommitting, 1),
         ),
     );
-    let resent_messages = harness.quiet(conn, 2 * SEC);
+    let resent_messages = harness.advance_collecting(conn, 2 * SEC);
     assert_eq!(resent_messages.len(), 1, "{resent_messages:?}");
     assert_eq!(
         resent_messages[0].request,
@@ -350,7 +350,7 @@ fn commit_survives_interruptions() {
     assert!(harness.is_waiting(call));
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, id) = harness.transaction_attach(conn);
+    let (attach, id) = harness.expect_transaction_attach(conn);
     assert_eq!(id, "t");
     harness.sends_nothing(conn);
     // The COMMITTED status does not establish this COMMIT's outcome.
@@ -364,7 +364,7 @@ fn commit_survives_interruptions() {
         )),
     );
     assert!(harness.is_waiting(call));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(
         conn,
@@ -383,14 +383,14 @@ fn detached_transaction_is_reattached() {
     let (mut harness, conn) = harness_in_transaction();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, first) = harness.command(conn);
+    let (id, first) = harness.expect_command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
-    harness.pass(2 * SEC);
-    let (attach, id) = harness.transaction_attach(conn);
+    harness.advance(2 * SEC);
+    let (attach, id) = harness.expect_transaction_attach(conn);
     assert_eq!(id, "t");
     harness.sends_nothing(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     assert_eq!(resent_request.expected_transaction_position, Some(1));
     harness.reply(conn, id, appended(&reference, "t", 2, 1));
@@ -406,14 +406,14 @@ fn detached_transaction_is_reattached() {
 fn reattach_keeps_command_position() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     // It was accepted, and its outcome lost.
     harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
     assert!(harness.is_waiting(call), "not inferred from a count (X-3)");
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first, "its original position");
     harness.reply(conn, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
@@ -428,16 +428,16 @@ fn reattach_keeps_command_position() {
 fn domain_of_attached_transaction_is_adopted() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, first) = harness.command(conn);
+    let (id, first) = harness.expect_command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
-    harness.pass(2 * SEC);
-    let (attach, _) = harness.transaction_attach(conn);
+    harness.advance(2 * SEC);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     let other_domain_status = |accepted| TransactionStatus {
         domain: "other".into(),
         ..transaction("t", accepted)
     };
     harness.reply(conn, attach, transaction_attached(other_domain_status(0)));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first, "repeated unchanged");
     harness.reply(
         conn,
@@ -477,13 +477,13 @@ fn commands_recover_after_failed_attach() {
     for answer in answers {
         let (mut harness, conn) = harness_in_transaction();
         let (call, _, reference) = harness.execute(CREATE);
-        let (_, first) = harness.command(conn);
+        let (_, first) = harness.expect_command(conn);
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (attach, _) = harness.transaction_attach(conn);
+        let (attach, _) = harness.expect_transaction_attach(conn);
         harness.reply(conn, attach, answer);
         assert!(harness.is_waiting(call), "its state is not its outcome");
-        let (id, resent_request) = harness.command(conn);
+        let (id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, first);
         harness.reply(conn, id, command_failed(&reference, "never admitted"));
         let outcome = harness.outcome(call);
@@ -500,13 +500,13 @@ fn commands_recover_after_failed_attach() {
 fn finished_transaction_is_not_reattached() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, first) = harness.command(conn);
+    let (id, first) = harness.expect_command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
-    harness.pass(2 * SEC);
-    let (attach, _) = harness.transaction_attach(conn);
+    harness.advance(2 * SEC);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     let finished = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, attach, transaction_finished(finished));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
     harness.outcome(call);
@@ -535,7 +535,7 @@ fn repeated_detach_is_rate_limited() {
             harness.reply(conn, message.request_id, body);
             assert!(commands < 2000, "a storm");
         }
-        harness.pass(20 * MS);
+        harness.advance(20 * MS);
         assert!(harness.now - start < 100 * SEC);
     }
     harness.fails(call, ErrorKind::Uncertain);
@@ -585,7 +585,7 @@ fn queued_commands_fail_after_expiry() {
     ] {
         let (mut harness, conn) = harness_in_transaction();
         let (first, _, reference) = harness.execute(CREATE);
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         // Queued while the client still considers the transaction open.
         let (second, ..) = harness.execute("CREATE SCHEMA other (a I64);");
         let (third, ..) = harness.execute("COMMIT;");
@@ -608,7 +608,7 @@ fn queued_commands_fail_after_expiry() {
 fn recovered_begin_rebinds_lost_transaction() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute("BEGIN;");
-    let (id, begin) = harness.command(conn);
+    let (id, begin) = harness.expect_command(conn);
     harness.reply(conn, id, unknown(&reference));
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
@@ -621,11 +621,11 @@ fn recovered_begin_rebinds_lost_transaction() {
     // It waits for the attach.
     let (waiting, ..) = harness.execute(CREATE);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attach_failed());
     assert!(harness.outcome(waiting).decided_locally);
     let call = harness.call(Call::Execute(execution));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, begin);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
@@ -639,12 +639,12 @@ fn recovered_begin_rebinds_lost_transaction() {
 fn dropped_transaction_outcome_is_not_cached() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, execution, reference) = harness.execute(CREATE);
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attach_failed());
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.reply(conn, id, unknown(&reference));
@@ -652,13 +652,13 @@ fn dropped_transaction_outcome_is_not_cached() {
     let (leave, ..) = harness.execute("REVERT;");
     assert!(harness.outcome(leave).decided_locally);
     let retry = harness.call(Call::Execute(execution));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, detached(&reference, "t"));
     harness.fails(retry, ErrorKind::Uncertain);
     // Once the transaction is over, the server knows.
     let retry = harness.call(Call::Execute(execution));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
     assert_eq!(harness.outcome(retry).disposition, Disposition::Failed);
@@ -688,11 +688,11 @@ fn taken_over_transaction_is_not_reattached() {
     let later_call = harness.outcome(later_call);
     assert!(later_call.decided_locally);
     assert_eq!(later_call.disposition, Disposition::TransactionTakenOver);
-    assert_eq!(harness.quiet(conn, 10 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 10 * SEC), []);
     harness.lose(conn);
     harness.suggest("S");
     let conn = harness.reconnected();
-    harness.pass(SEC);
+    harness.advance(SEC);
     let sent_messages = harness.all_sent(conn);
     assert!(
         matches!(
@@ -735,7 +735,7 @@ fn position_conflict_is_not_retried() {
         reported_outcome.disposition,
         Disposition::ExecutionReferenceConflict
     );
-    harness.pass(10 * SEC);
+    harness.advance(10 * SEC);
     harness.sends_nothing(conn);
     assert!(is_held(&mut harness));
 }
@@ -794,8 +794,8 @@ fn failed_end_without_status_reattaches() {
                 command_failed(reference, "no transaction")
             });
             assert_eq!(outcome.disposition, Disposition::Failed);
-            harness.pass(SEC);
-            let (attach, id) = harness.transaction_attach(conn);
+            harness.advance(SEC);
+            let (attach, id) = harness.expect_transaction_attach(conn);
             assert_eq!(id, "t");
             let answer = if is_finished {
                 let state = TransactionState::TransactionExpired;
@@ -886,7 +886,7 @@ fn forbidden_requests_fail_locally() {
         finished(TransactionState::TransactionCommitted),
     );
     let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
-    let (id, _) = harness.unsubscribe(conn);
+    let (id, _) = harness.expect_unsubscribe(conn);
     harness.reply(conn, id, deleted("s", 1));
     harness.outcome(call);
 }
@@ -899,18 +899,18 @@ fn reads_and_open_endpoints_keep_working() {
     let (consumer, _) = harness.consumer(conn);
     harness.begin(conn, "t");
     let submission = harness.submit(producer, 1);
-    let (id, ..) = harness.batch(conn);
+    let (id, ..) = harness.expect_batch(conn);
     harness.reply(conn, id, batch_completed());
     harness.rejoin(producer, submission);
     let delivery = harness.deliver(conn, consumer, 1, 1);
     let settle = harness.settle(&delivery, Decision::Ack);
-    let (id, _) = harness.settlement(conn);
+    let (id, _) = harness.expect_settlement(conn);
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     harness.settled(settle);
     harness.suggest("S");
-    harness.sent(conn);
+    harness.expect_sent(conn);
     let (call, ..) = harness.execute("LIST DOMAINS;");
-    let id = harness.sent(conn).request_id;
+    let id = harness.expect_sent(conn).request_id;
     harness.reply(conn, id, domain_list(&["d"]));
     harness.outcome(call);
     let (_, outcome) = run(&mut harness, conn, "DESCRIBE TRANSACTION;", completed);
@@ -927,7 +927,7 @@ fn restoration_order() {
     let (consumer, _) = harness.consumer(conn);
     harness.begin(conn, "t");
     let (command, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let next = harness.call(Call::NextDelivery(consumer));
     harness.fails(next, ErrorKind::Interrupted);
@@ -936,7 +936,7 @@ fn restoration_order() {
     let conn = harness.reconnected();
     let mut request_order = Vec::new();
     for _ in 0..50 {
-        for message in harness.quiet(conn, 0) {
+        for message in harness.advance_collecting(conn, 0) {
             let id = message.request_id;
             let (label, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -963,7 +963,7 @@ fn restoration_order() {
             }
             harness.reply(conn, id, body);
         }
-        harness.pass(20 * MS);
+        harness.advance(20 * MS);
     }
     assert_eq!(
         request_order,
@@ -993,7 +993,7 @@ fn held_with_refused_restorations() -> (Harness, ConnId) {
     let conn = harness.reconnected();
     let mut attached = false;
     for _ in 0..10 {
-        for message in harness.quiet(conn, 0) {
+        for message in harness.advance_collecting(conn, 0) {
             let body = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => clock_attach_failed("not now"),
                 ClientRequest::SubscribeRequest(_) => not_opened("not now"),
@@ -1006,7 +1006,7 @@ fn held_with_refused_restorations() -> (Harness, ConnId) {
             };
             harness.reply(conn, message.request_id, body);
         }
-        harness.pass(MS);
+        harness.advance(MS);
     }
     assert!(attached);
     (harness, conn)
@@ -1016,7 +1016,11 @@ fn held_with_refused_restorations() -> (Harness, ConnId) {
 #[test]
 fn restoration_retries_wait_for_transaction() {
     let (mut harness, conn) = held_with_refused_restorations();
-    assert_eq!(harness.quiet(conn, 120 * SEC), [], "nothing L-3 forbids");
+    assert_eq!(
+        harness.advance_collecting(conn, 120 * SEC),
+        [],
+        "nothing L-3 forbids"
+    );
     run(
         &mut harness,
         conn,
@@ -1024,7 +1028,7 @@ fn restoration_retries_wait_for_transaction() {
         finished(TransactionState::TransactionCommitted),
     );
     let mut request_order = Vec::new();
-    for message in harness.quiet(conn, 30 * SEC) {
+    for message in harness.advance_collecting(conn, 30 * SEC) {
         request_order.push(match message.request {
             ClientRequest::AttachDomainClockRequest(_) => "clock",
             ClientRequest::SubscribeRequest(_) => "subscription",
@@ -1045,7 +1049,7 @@ fn overflow_unsubscribe_waits_for_transaction() {
     for offset in 0..200 {
         harness.frame(conn, rows("s", 1, 1, offset..offset + 1));
     }
-    assert_eq!(harness.quiet(conn, 30 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 30 * SEC), []);
     assert!(harness
         .events()
         .iter()
@@ -1056,25 +1060,25 @@ fn overflow_unsubscribe_waits_for_transaction() {
         "REVERT;",
         finished(TransactionState::TransactionReverted),
     );
-    harness.pass(SEC);
-    assert_eq!(harness.unsubscribe(conn).1, "s");
+    harness.advance(SEC);
+    assert_eq!(harness.expect_unsubscribe(conn).1, "s");
 }
 
 // rule: L-3, P-1, EC-1, P-8
 #[test]
 fn endpoint_restoration_waits_for_transaction() {
     let (mut harness, conn) = Harness::connected();
-    let (producer, wire) = harness.producer(conn);
+    let (producer, open_id) = harness.producer(conn);
     let (consumer, _) = harness.consumer(conn);
     let next = harness.call(Call::NextDelivery(consumer));
-    let (read, _) = harness.read(conn);
+    let (read, _) = harness.expect_read(conn);
     harness.begin(conn, "t");
-    harness.frame(conn, producer_ended(wire, ProducerEndReason::Relocated));
+    harness.frame(conn, producer_ended(open_id, ProducerEndReason::Relocated));
     harness.reply(conn, read, consumer_ended());
     harness.fails(next, ErrorKind::Interrupted);
     let submit = harness.call(Call::Submit(producer, content(1)));
     let next = harness.call(Call::NextDelivery(consumer));
-    assert_eq!(harness.quiet(conn, 30 * SEC), []);
+    assert_eq!(harness.advance_collecting(conn, 30 * SEC), []);
     assert!(harness.is_waiting(submit) && harness.is_waiting(next));
     for endpoint in [producer, consumer] {
         assert_eq!(
@@ -1088,7 +1092,7 @@ fn endpoint_restoration_waits_for_transaction() {
         "COMMIT;",
         finished(TransactionState::TransactionCommitted),
     );
-    for message in harness.quiet(conn, 5 * SEC) {
+    for message in harness.advance_collecting(conn, 5 * SEC) {
         let body = match message.request {
             ClientRequest::OpenIngestorRequest(_) => producer_opened(ingestor("d", "i")),
             ClientRequest::OpenEmitterRequest(_) => consumer_opened(emitter("d", "e")),
@@ -1097,7 +1101,7 @@ fn endpoint_restoration_waits_for_transaction() {
         harness.reply(conn, message.request_id, body);
     }
     harness.submitted(submit);
-    for message in harness.quiet(conn, SEC) {
+    for message in harness.advance_collecting(conn, SEC) {
         if matches!(message.request, ClientRequest::ReadEmitterBatchRequest(_)) {
             harness.reply(conn, message.request_id, delivery(1, 1));
         }
@@ -1113,7 +1117,7 @@ fn redirect_reattaches_before_retry() {
     harness.subscription(conn, "s", 1);
     harness.begin(conn, "t");
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, first) = harness.command(conn);
+    let (id, first) = harness.expect_command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
     harness.reply(conn, id, redirect(&reference, leader));
     let (next, origin) = harness.opened();
@@ -1121,7 +1125,7 @@ fn redirect_reattaches_before_retry() {
     harness.greet(next);
     let mut request_order = Vec::new();
     for _ in 0..20 {
-        for message in harness.quiet(next, 0) {
+        for message in harness.advance_collecting(next, 0) {
             let id = message.request_id;
             let (label, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -1141,7 +1145,7 @@ fn redirect_reattaches_before_retry() {
             request_order.push(label);
             harness.reply(next, id, body);
         }
-        harness.pass(20 * MS);
+        harness.advance(20 * MS);
     }
     assert_eq!(
         request_order,
@@ -1158,10 +1162,10 @@ fn redirect_reattaches_before_retry() {
 fn attach_is_redirected_too() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(
         conn,
         attach,
@@ -1170,15 +1174,15 @@ fn attach_is_redirected_too() {
     let (next, origin) = harness.reopened();
     assert_eq!(origin, "http://b:2");
     harness.greet(next);
-    harness.pass(SEC);
-    let (attach, _) = harness.transaction_attach(next);
+    harness.advance(SEC);
+    let (attach, _) = harness.expect_transaction_attach(next);
     harness.sends_nothing(next);
     // A redirect without a leader backs off and retries.
     harness.reply(next, attach, transaction_attach_redirect(None));
     let mut is_repeated = false;
     let mut last = next;
     for _ in 0..400 {
-        harness.pass(20 * MS);
+        harness.advance(20 * MS);
         if harness.will_open() {
             last = harness.opened().0;
             harness.greet(last);
@@ -1198,8 +1202,8 @@ fn attach_is_redirected_too() {
         }
     }
     assert!(is_repeated);
-    harness.pass(5 * SEC);
-    let (id, resent_request) = harness.command(last);
+    harness.advance(5 * SEC);
+    let (id, resent_request) = harness.expect_command(last);
     assert_eq!(resent_request, first);
     harness.reply(last, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
@@ -1214,27 +1218,27 @@ fn position_and_preview_are_fixed_at_first_send() {
     harness.append(conn, "t", 1);
     // The position is taken when sending, not when preparing.
     let call = harness.call(Call::Execute(early_execution));
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
     harness.reply(conn, id, appended(&early_reference, "t", 2, 4));
     harness.outcome(call);
     let call = harness.call(Call::Execute(commit));
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     assert_eq!(first.expected_preview, Some(preview("t", 2, 4)));
     let mut conn = conn;
     for _ in 0..3 {
         harness.lose(conn);
         conn = harness.reconnected();
-        let (attach, _) = harness.transaction_attach(conn);
+        let (attach, _) = harness.expect_transaction_attach(conn);
         harness.reply(conn, attach, transaction_attached(transaction("t", 9)));
-        let (_, resent_request) = harness.command(conn);
+        let (_, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, first);
     }
     harness.lose(conn);
     conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 9)));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(
         conn,
         id,
@@ -1248,10 +1252,10 @@ fn position_and_preview_are_fixed_at_first_send() {
 fn lost_begin_is_recovered() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     harness.outcome(call);
@@ -1260,7 +1264,7 @@ fn lost_begin_is_recovered() {
     let mut attached = false;
     let mut position = None;
     for _ in 0..20 {
-        for message in harness.quiet(conn, 0) {
+        for message in harness.advance_collecting(conn, 0) {
             let body = match message.request {
                 ClientRequest::AttachTransactionRequest(_) => {
                     attached = true;
@@ -1279,7 +1283,7 @@ fn lost_begin_is_recovered() {
             };
             harness.reply(conn, message.request_id, body);
         }
-        harness.pass(50 * MS);
+        harness.advance(50 * MS);
     }
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
@@ -1289,16 +1293,16 @@ fn lost_begin_is_recovered() {
 fn unanswered_attach_ends_connection() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    harness.transaction_attach(conn);
-    harness.pass(crate::harness::REQUEST_TIMEOUT + SEC);
+    harness.expect_transaction_attach(conn);
+    harness.advance(crate::harness::REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
 }
@@ -1308,20 +1312,20 @@ fn unanswered_attach_ends_connection() {
 fn busy_attach_is_retried() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(
         conn,
         attach,
         rejected(RequestRejection::TooManyRequestsInFlight),
     );
-    harness.pass(2 * SEC);
-    let (attach, _) = harness.transaction_attach(conn);
+    harness.advance(2 * SEC);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.sends_nothing(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
 }
@@ -1331,10 +1335,10 @@ fn busy_attach_is_retried() {
 fn attach_to_wrong_transaction_is_violation() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
-    harness.pass(2 * SEC);
-    let (attach, _) = harness.transaction_attach(conn);
+    harness.advance(2 * SEC);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("u", 3)));
     assert!(harness.is_reset(conn));
     assert!(harness.is_waiting(call));
@@ -1348,7 +1352,7 @@ fn reattach_without_pending_command() {
     let suggest: CallId = harness.suggest("S");
     let conn = harness.reconnected();
     let mut attached = false;
-    for message in harness.quiet(conn, 100 * MS) {
+    for message in harness.advance_collecting(conn, 100 * MS) {
         let body = match message.request {
             ClientRequest::AttachTransactionRequest(_) => {
                 attached = true;
@@ -1377,13 +1381,13 @@ fn reattach_waits_for_all_subscriptions() {
     }
     harness.begin(conn, "t");
     let (call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
     let mut opening = 0;
     let mut finished_steps = Vec::new();
     for _ in 0..200 {
-        let sent_messages = harness.quiet(conn, 0);
+        let sent_messages = harness.advance_collecting(conn, 0);
         let mut answers = Vec::new();
         for message in sent_messages {
             let body = match message.request {
@@ -1409,7 +1413,7 @@ fn reattach_waits_for_all_subscriptions() {
         for (id, body) in answers {
             harness.reply(conn, id, body);
         }
-        harness.pass(MS);
+        harness.advance(MS);
     }
     assert_eq!(finished_steps, ["transaction", "command"]);
     harness.outcome(call);
@@ -1419,15 +1423,15 @@ fn reattach_waits_for_all_subscriptions() {
 fn holding_another() -> (Harness, ConnId, nervix_engine::ExecutionId, String) {
     let (mut harness, conn) = harness_in_transaction();
     let (call, append, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.lose(conn);
     let (call, _, revert) = harness.execute("REVERT;");
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(
         conn,
         id,
@@ -1450,7 +1454,7 @@ fn retry_does_not_cross_transactions() {
     // Once that one is over, it asks for its own outcome.
     run(&mut harness, conn, "REVERT;", completed);
     let call = harness.call(Call::Execute(append));
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, Some(0));
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
@@ -1461,7 +1465,7 @@ fn retry_does_not_cross_transactions() {
 fn outside_command_does_not_join_transaction() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, id, unknown(&reference));
@@ -1471,7 +1475,7 @@ fn outside_command_does_not_join_transaction() {
     harness.sends_nothing(conn);
     run(&mut harness, conn, "COMMIT;", completed);
     let call = harness.call(Call::Execute(execution));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
 }
@@ -1482,13 +1486,13 @@ fn nested_begin_stays_in_transaction() {
     let (mut harness, conn) = harness_in_transaction();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute("BEGIN;");
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     assert_eq!(first.expected_transaction_position, Some(1));
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(
         conn,
@@ -1511,13 +1515,13 @@ fn nested_begin_stays_in_transaction() {
 fn nested_begin_after_expiry_may_start_transaction() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, reference) = harness.execute("BEGIN;");
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, attach, transaction_finished(expired));
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(
         conn,
@@ -1539,7 +1543,7 @@ fn other_domain_command_is_refused() {
     let (call, ..) = harness.execute("USE e;");
     harness.outcome(call);
     let (call, _, reference) = harness.execute("BEGIN;");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let mut status = transaction("t", 0);
     status.domain = "e".into();
     harness.reply(conn, id, bound(completed(&reference), status));
@@ -1552,7 +1556,7 @@ fn other_domain_command_is_refused() {
         harness.sends_nothing(conn);
     }
     let call = harness.call(Call::Execute(read));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, completed(&read_reference));
     harness.outcome(call);
     assert!(is_held(&mut harness));
@@ -1563,21 +1567,21 @@ fn other_domain_command_is_refused() {
 fn commands_wait_for_abandoned_begin() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     let (append, _, append_reference) = harness.execute(CREATE);
     let (subscribe, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
     let open = harness.open(Role::Producer, "i");
-    assert_eq!(harness.quiet(conn, SEC), []);
+    assert_eq!(harness.advance_collecting(conn, SEC), []);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, Some(0));
     harness.reply(conn, id, appended(&append_reference, "t", 1, 1));
     harness.outcome(append);
     let outcome = harness.outcome(subscribe);
     assert!(outcome.decided_locally, "held by now");
-    assert_eq!(harness.quiet(conn, SEC), []);
+    assert_eq!(harness.advance_collecting(conn, SEC), []);
     assert!(harness.is_waiting(open));
 }
 
@@ -1586,14 +1590,14 @@ fn commands_wait_for_abandoned_begin() {
 fn abandoned_append_is_awaited_before_next() {
     let (mut harness, conn) = harness_in_transaction();
     let (call, _, first) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.stop(call, nervix_engine::Stop::Deadline);
     harness.fails(call, ErrorKind::Deadline);
     let (call, _, second) = harness.execute("CREATE SCHEMA c (d I64);");
-    harness.pass(SEC);
+    harness.advance(SEC);
     harness.sends_nothing(conn);
     harness.reply(conn, id, appended(&first, "t", 1, 1));
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
     harness.reply(conn, id, appended(&second, "t", 2, 1));
     harness.outcome(call);
@@ -1609,7 +1613,7 @@ fn outside_request_is_not_retried_inside() {
     ] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, _) = harness.execute(query);
-        let id = harness.sent(conn).request_id;
+        let id = harness.expect_sent(conn).request_id;
         harness.reply(
             conn,
             id,
@@ -1631,7 +1635,7 @@ fn outside_request_is_not_retried_inside() {
 fn transaction_is_inferred_from_outcome() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, id, unknown(&reference));
@@ -1659,11 +1663,11 @@ fn transaction_is_inferred_from_outcome() {
 fn uncertain_begin_is_retried_despite_status() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
-    let (id, first) = harness.command(conn);
+    let (id, first) = harness.expect_command(conn);
     harness.reply(conn, id, bound(unknown(&reference), transaction("t", 0)));
     assert!(harness.is_waiting(call));
-    harness.pass(5 * SEC);
-    let (id, resent_request) = harness.command(conn);
+    harness.advance(5 * SEC);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
@@ -1676,21 +1680,21 @@ fn recovered_status_does_not_rewind_position() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (call, first, reference) = harness.execute("CREATE SCHEMA a (b I64);");
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.stop(call, Stop::Deadline);
     harness.error(call);
     harness.lose(conn);
     let (call, _, second) = harness.execute("CREATE SCHEMA c (b I64);");
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
     harness.reply(conn, id, appended(&second, "t", 2, 1));
     harness.outcome(call);
     // The outcome of the first is asked for now, and was recorded then.
     let call = harness.call(Call::Execute(first));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     let mut body = appended(&reference, "t", 1, 1);
     if let ReplyBody::CommandOutcome(outcome) = &mut body {
         outcome.origin = OutcomeOrigin::Recovered;
@@ -1698,7 +1702,7 @@ fn recovered_status_does_not_rewind_position() {
     harness.reply(conn, id, body);
     harness.outcome(call);
     harness.execute("CREATE SCHEMA e (b I64);");
-    let (_, command) = harness.command(conn);
+    let (_, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, Some(2));
 }
 
@@ -1712,12 +1716,12 @@ fn malformed_attach_is_not_resent() {
         harness.call(Call::NextEvent);
         let (call, ..) = harness.execute("CREATE SCHEMA a (b I64);");
         let conn = harness.reconnected();
-        harness.transaction_attach(conn);
+        harness.expect_transaction_attach(conn);
         let message = "no good".into();
         harness.close(conn, Cause::Status { code, message });
         let conn = harness.reconnected();
         if is_resent {
-            harness.transaction_attach(conn);
+            harness.expect_transaction_attach(conn);
             continue;
         }
         harness.sends_nothing(conn);
@@ -1737,27 +1741,27 @@ fn attach_detach_loop_backs_off() {
     let started_at = harness.now;
     let mut requests = 0;
     while harness.now < started_at + 10 * SEC {
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         requests += 1;
         harness.reply(conn, id, detached(&reference, "t"));
         let next = loop {
             if let [message] = &harness.all_sent(conn)[..] {
                 break message.request_id;
             }
-            harness.pass(10 * MS);
+            harness.advance(10 * MS);
         };
         harness.reply(conn, next, transaction_attached(transaction("t", 0)));
     }
     println!("asked {requests} times in ten seconds");
     assert!((5..=20).contains(&requests), "{requests}");
     // A reply resets the backoff.
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
     let (_, _, reference) = harness.execute("CREATE SCHEMA c (b I64);");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, detached(&reference, "t"));
-    assert_eq!(harness.quiet(conn, 150 * MS).len(), 1);
+    assert_eq!(harness.advance_collecting(conn, 150 * MS).len(), 1);
 }
 
 // rule: X-3
@@ -1767,7 +1771,7 @@ fn outcome_of_wrong_transaction_is_violation() {
         let (mut harness, conn) = Harness::connected();
         harness.begin(conn, "t");
         let (call, _, reference) = harness.execute(query);
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         let other = transaction_in("u", TransactionState::TransactionCommitted, 0);
         harness.reply(conn, id, bound(completed(&reference), other));
         assert!(harness.is_reset(conn));
@@ -1796,7 +1800,7 @@ fn reattach_waits_for_all_restorations() {
     let consumers: Vec<_> = (0..CONSUMERS).map(|_| harness.consumer(conn).0).collect();
     harness.begin(conn, "t");
     let (call, _, reference) = harness.execute(CREATE);
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.lose(conn);
     for consumer in consumers {
         let delivery_call = harness.call(Call::NextDelivery(consumer));
@@ -1807,7 +1811,7 @@ fn reattach_waits_for_all_restorations() {
     let mut requests = Vec::new();
     let mut waiting = std::collections::VecDeque::new();
     loop {
-        waiting.extend(harness.quiet(conn, 0));
+        waiting.extend(harness.advance_collecting(conn, 0));
         let Some(message) = waiting.pop_front() else {
             break;
         };
@@ -1852,7 +1856,7 @@ fn with_a_begin_of_unknown_outcome() -> (Harness, ConnId, [(nervix_engine::Execu
 {
     let (mut harness, conn) = harness_in_transaction();
     let (call, append, reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, unknown(&reference));
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
@@ -1863,7 +1867,7 @@ fn with_a_begin_of_unknown_outcome() -> (Harness, ConnId, [(nervix_engine::Execu
         finished(TransactionState::TransactionReverted),
     );
     let (call, begin, begin_reference) = harness.execute("BEGIN;");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, unknown(&begin_reference));
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
@@ -1884,7 +1888,7 @@ fn uncertain_begin_blocks_retry() {
         harness.sends_nothing(conn);
         // Recovering the BEGIN reveals whether it started a transaction.
         let call = harness.call(Call::Execute(begin));
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         if begins {
             let body = bound(completed(&begin_reference), transaction("u", 0));
             harness.reply(conn, id, body);
@@ -1903,7 +1907,7 @@ fn uncertain_begin_blocks_retry() {
             harness.outcome(call);
         }
         let call = harness.call(Call::Execute(append));
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         assert_eq!(command.expected_transaction_position, Some(0));
         harness.reply(conn, id, command_failed(&reference, "never admitted"));
         assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
@@ -1917,7 +1921,7 @@ fn uncertain_begin_on_lost_exchange_does_not_block() {
     harness.lose(conn);
     let call = harness.call(Call::Execute(append));
     let conn = harness.reconnected();
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.execution_reference, reference);
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
@@ -1927,7 +1931,7 @@ fn uncertain_begin_on_lost_exchange_does_not_block() {
 fn harness_after_begin() -> (Harness, ConnId, ExecutionId) {
     let (mut harness, conn) = Harness::connected();
     let (call, begin, reference) = harness.execute("BEGIN;");
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     harness.outcome(call);
     (harness, conn, begin)
@@ -1935,7 +1939,7 @@ fn harness_after_begin() -> (Harness, ConnId, ExecutionId) {
 
 /// Answers the REVERT that the engine sends by itself, and returns its reference.
 fn reverted(harness: &mut Harness, conn: ConnId) -> String {
-    let (id, revert) = harness.command(conn);
+    let (id, revert) = harness.expect_command(conn);
     assert_eq!(revert.query, "REVERT;");
     let reference = revert.execution_reference;
     let answer = finished(TransactionState::TransactionReverted)(&reference);
@@ -1952,7 +1956,7 @@ fn abandoned_transaction_is_reverted_first() {
         TransactionBinding::Bound
     );
     let (append, _, append_reference) = harness.execute(CREATE);
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.abandon(begin);
     let (call, _, reference) = harness.execute(CREATE);
     harness.sends_nothing(conn);
@@ -1960,7 +1964,7 @@ fn abandoned_transaction_is_reverted_first() {
     harness.reply(conn, id, appended(&append_reference, "t", 1, 1));
     harness.outcome(append);
     reverted(&mut harness, conn);
-    let (id, command) = harness.command(conn);
+    let (id, command) = harness.expect_command(conn);
     assert_eq!(command.execution_reference, reference);
     assert_eq!(command.expected_transaction_position, None);
     harness.reply(conn, id, completed(&reference));
@@ -1982,7 +1986,7 @@ fn transaction_domain_applies_until_end() {
         };
         let (begin, reference) = harness.prepare_with("BEGIN;", options);
         let call = harness.call(Call::Execute(begin));
-        let (id, _) = harness.command(conn);
+        let (id, _) = harness.expect_command(conn);
         let status = TransactionStatus {
             domain: "e".into(),
             ..transaction("t", 0)
@@ -1993,7 +1997,7 @@ fn transaction_domain_applies_until_end() {
         if abandoned {
             harness.abandon(begin);
             assert_eq!(harness.engine.domain(), Some("d"));
-            let (_, revert) = harness.command(conn);
+            let (_, revert) = harness.expect_command(conn);
             assert_eq!(revert.domain.as_deref(), Some("e"));
         } else {
             run(&mut harness, conn, "REVERT;", completed);
@@ -2008,16 +2012,16 @@ fn abandon_resolves_uncertain_commit() {
     for committed in [true, false] {
         let (mut harness, conn, begin) = harness_after_begin();
         let (call, commit, reference) = harness.execute("COMMIT;");
-        harness.command(conn);
+        harness.expect_command(conn);
         harness.stop(call, Stop::Deadline);
         harness.fails(call, ErrorKind::Deadline);
         harness.engine.release(commit);
         harness.abandon(begin);
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (id, _) = harness.transaction_attach(conn);
+        let (id, _) = harness.expect_transaction_attach(conn);
         harness.reply(conn, id, transaction_attached(transaction("t", 0)));
-        let (id, resent_request) = harness.command(conn);
+        let (id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request.execution_reference, reference);
         if committed {
             let answer = finished(TransactionState::TransactionCommitted)(&reference);
@@ -2038,7 +2042,7 @@ fn abandon_resolves_uncertain_commit() {
 fn abandoned_uncertain_begin_is_reverted() {
     let (mut harness, conn) = Harness::connected();
     let (call, begin, reference) = harness.execute("BEGIN;");
-    harness.command(conn);
+    harness.expect_command(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.abandon(begin);
@@ -2046,11 +2050,11 @@ fn abandoned_uncertain_begin_is_reverted() {
     let (next, ..) = harness.execute(CREATE);
     harness.lose(conn);
     let conn = harness.reconnected();
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request.execution_reference, reference);
     harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
     reverted(&mut harness, conn);
-    let (_, command) = harness.command(conn);
+    let (_, command) = harness.expect_command(conn);
     assert_eq!(command.expected_transaction_position, None);
     assert!(harness.is_waiting(next));
 }
@@ -2085,7 +2089,7 @@ fn abandon_does_not_resend_malformed_command() {
             }
         };
         let call = harness.call(Call::Execute(execution));
-        harness.command(conn);
+        harness.expect_command(conn);
         let (code, message) = (13, "no good".into());
         harness.close(conn, Cause::Status { code, message });
         harness.fails(call, ErrorKind::Uncertain);
@@ -2098,7 +2102,7 @@ fn abandon_does_not_resend_malformed_command() {
         harness.abandon(begin);
         let (call, _, reference) = harness.execute(CREATE);
         let conn = harness.reconnected();
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         assert_eq!(command.execution_reference, reference, "{query}");
         assert_eq!(command.expected_transaction_position, None);
         harness.reply(conn, id, completed(&reference));
@@ -2111,26 +2115,26 @@ fn abandon_does_not_resend_malformed_command() {
 fn command_is_uncertain_until_transaction_expires() {
     let (mut harness, conn, begin) = harness_after_begin();
     let (call, append, reference) = harness.execute(CREATE);
-    let (_, first) = harness.command(conn);
+    let (_, first) = harness.expect_command(conn);
     harness.lose(conn);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.abandon(begin);
     let conn = harness.reconnected();
-    let (attach, _) = harness.transaction_attach(conn);
+    let (attach, _) = harness.expect_transaction_attach(conn);
     harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
     // The REVERT of the engine is found malformed, so the transaction is left to expire.
-    harness.command(conn);
+    harness.expect_command(conn);
     let (code, message) = (13, "no good".into());
     harness.close(conn, Cause::Status { code, message });
     let call = harness.call(Call::Execute(append));
     let conn = harness.reconnected();
-    let (id, resent_request) = harness.command(conn);
+    let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, first);
     harness.reply(conn, id, detached(&reference, "t"));
     harness.fails(call, ErrorKind::Uncertain);
     let call = harness.call(Call::Execute(append));
-    let (id, _) = harness.command(conn);
+    let (id, _) = harness.expect_command(conn);
     harness.reply(conn, id, command_failed(&reference, "it expired"));
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
 }
@@ -2143,7 +2147,7 @@ fn failed_revert_drops_connection() {
     let (next, ..) = harness.execute(CREATE);
     let mut references = std::collections::BTreeSet::new();
     for _ in 0..3 {
-        let (id, revert) = harness.command(conn);
+        let (id, revert) = harness.expect_command(conn);
         let reference = revert.execution_reference;
         let refused_outcome = bound(command_failed(&reference, "no"), transaction("t", 0));
         harness.reply(conn, id, refused_outcome);
@@ -2152,7 +2156,7 @@ fn failed_revert_drops_connection() {
     assert_eq!(references.len(), 3, "each is a command of its own (E-1)");
     assert!(harness.is_reset(conn));
     let conn = harness.reconnected();
-    let (_, command) = harness.command(conn);
+    let (_, command) = harness.expect_command(conn);
     assert_eq!(command.query, CREATE);
     assert_eq!(command.expected_transaction_position, None);
     assert!(harness.is_waiting(next));
@@ -2189,7 +2193,7 @@ fn second_commit_retries_uncertain_commit() {
     ] {
         let (mut harness, conn, _) = harness_after_begin();
         let (call, execution, reference) = harness.execute(first);
-        let (id, command) = harness.command(conn);
+        let (id, command) = harness.expect_command(conn);
         harness.stop(call, Stop::Deadline);
         harness.fails(call, ErrorKind::Deadline);
         harness.engine.release(execution);
@@ -2199,7 +2203,7 @@ fn second_commit_retries_uncertain_commit() {
         assert!(error.message.contains(&reference), "{error}");
         assert_eq!(error.reference, Some(refused_reference));
         let (call, ..) = harness.execute(second);
-        let (id, resent_request) = harness.command(conn);
+        let (id, resent_request) = harness.expect_command(conn);
         assert_eq!(resent_request, command);
         harness.reply(conn, id, completed(&reference));
         assert_eq!(harness.outcome(call).reference, Some(reference));

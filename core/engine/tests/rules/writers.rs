@@ -17,21 +17,21 @@ struct Setup {
     harness: Harness,
     conn: ConnId,
     producer: EndpointId,
-    wire: u64,
+    open_id: u64,
     writer: WriterId,
 }
 
 impl Setup {
     fn new(options: WriterOptions) -> Self {
         let (mut harness, conn) = Harness::connected();
-        let (producer, wire) = harness.producer(conn);
+        let (producer, open_id) = harness.producer(conn);
         let now = harness.time();
         let writer = harness.engine.add_writer(now, producer, options, encoder());
         Self {
             harness,
             conn,
             producer,
-            wire,
+            open_id,
             writer,
         }
     }
@@ -68,7 +68,7 @@ impl Setup {
 
     /// Checks the next batch on the wire, and returns its request.
     fn sends(&mut self, rows: &str) -> u64 {
-        let (request, _, batch) = self.harness.batch(self.conn);
+        let (request, _, batch) = self.harness.expect_batch(self.conn);
         assert_eq!(batch, rows.as_bytes());
         request
     }
@@ -109,10 +109,10 @@ fn is_not_admitted(receipt: &Receipt) -> bool {
 fn batch_is_sent_after_linger_or_when_full() {
     let mut setup = Setup::new(options());
     let first = setup.write("a");
-    setup.harness.pass(LINGER - 1);
+    setup.harness.advance(LINGER - 1);
     assert!(setup.enter(|engine, _, id| engine.append_row(id, first.batch(), b"b", 1)));
     setup.harness.sends_nothing(setup.conn);
-    setup.harness.pass(1);
+    setup.harness.advance(1);
     let request = setup.sends("ab");
     assert!(!setup.enter(|engine, _, id| engine.append_row(id, first.batch(), b"x", 1)));
     setup.reply(request, batch_completed());
@@ -159,7 +159,9 @@ fn ordered_writer_waits_for_a_retried_batch() {
     setup.write("b");
     let request = setup.sends("a");
     setup.reply(request, batch_refused(SubmissionRefusal::Busy));
-    setup.harness.pass(ingestor("d", "i").retry_backoff_nanos);
+    setup
+        .harness
+        .advance(ingestor("d", "i").retry_backoff_nanos);
     let request = setup.sends("a");
     setup.harness.sends_nothing(setup.conn);
     setup.reply(request, batch_failed(ProcessingFailure::Rejected));
@@ -264,7 +266,7 @@ fn buffered_rows_survive_a_reconnect_and_sent_ones_are_not_resent() {
     assert!(matches!(result, SubmissionResult::OutcomeUnknown(_)));
     setup.write("b");
     setup.conn = setup.harness.reconnected();
-    let (request, _) = setup.harness.open_ingestor(setup.conn);
+    let (request, _) = setup.harness.expect_open_ingestor(setup.conn);
     setup.reply(request, producer_opened(ingestor("d", "i")));
     setup.sends("b");
     setup.harness.sends_nothing(setup.conn);
@@ -275,9 +277,9 @@ fn buffered_rows_fail_after_the_retry_timeout() {
     let mut setup = Setup::single_rows();
     setup.harness.lose(setup.conn);
     let receipts = [setup.write("a"), setup.write("b")];
-    setup.harness.pass(RETRY_TIMEOUT - 1);
+    setup.harness.advance(RETRY_TIMEOUT - 1);
     assert!(receipts[0].outcome().is_none());
-    setup.harness.pass(1);
+    setup.harness.advance(1);
     assert!(receipts.iter().all(|receipt| is_not_admitted(receipt)));
 }
 
@@ -286,12 +288,12 @@ fn abort_withdraws_batches_that_wait_for_admission() {
     let mut setup = Setup::single_rows();
     let sent = setup.write("a");
     let request = setup.sends("a");
-    let suspended = admission(setup.wire, ProducerAdmission::Suspended);
+    let suspended = admission(setup.open_id, ProducerAdmission::Suspended);
     setup.harness.frame(setup.conn, suspended);
     let unsent = [setup.write("b"), setup.write("c")];
     setup.enter(Engine::abort_writer);
     assert!(unsent.iter().all(|receipt| is_not_admitted(receipt)));
-    let open = admission(setup.wire, ProducerAdmission::Open);
+    let open = admission(setup.open_id, ProducerAdmission::Open);
     setup.harness.frame(setup.conn, open);
     setup.reply(request, batch_completed());
     setup.harness.sends_nothing(setup.conn);
@@ -308,7 +310,7 @@ fn abort_withdraws_batches_that_wait_for_admission() {
 fn stopped_domain_ends_the_writer() {
     let mut setup = Setup::new(options());
     let receipt = setup.write("a");
-    let ended = producer_ended(setup.wire, ProducerEndReason::DomainStopped);
+    let ended = producer_ended(setup.open_id, ProducerEndReason::DomainStopped);
     setup.harness.frame(setup.conn, ended);
     assert!(is_not_admitted(&receipt));
     let call = setup.start_write("b");
@@ -322,19 +324,19 @@ fn rows_wait_for_start_with_reopen() {
         reopen: true,
         ..options()
     });
-    let ended = producer_ended(setup.wire, ProducerEndReason::DomainStopped);
+    let ended = producer_ended(setup.open_id, ProducerEndReason::DomainStopped);
     setup.harness.frame(setup.conn, ended);
     setup.harness.sends_nothing(setup.conn);
     let receipt = setup.write("a");
-    setup.harness.pass(2 * LINGER);
-    let (request, _) = setup.harness.open_ingestor(setup.conn);
+    setup.harness.advance(2 * LINGER);
+    let (request, _) = setup.harness.expect_open_ingestor(setup.conn);
     setup.reply(request, producer_refused(ProducerRefusal::DomainStopped));
     assert!(receipt.outcome().is_none());
     let retry_at = setup.harness.next_wakeup().unwrap();
     setup
         .harness
-        .pass(retry_at - setup.harness.time().mono.as_nanos());
-    let (request, _) = setup.harness.open_ingestor(setup.conn);
+        .advance(retry_at - setup.harness.time().mono.as_nanos());
+    let (request, _) = setup.harness.expect_open_ingestor(setup.conn);
     let mut restarted = ingestor("d", "i");
     restarted.generation += 1;
     setup.reply(request, producer_opened(restarted));

@@ -46,7 +46,7 @@ impl World {
         );
         steps.insert(conn, (id, step, limits));
         let duration = self.rng.within(MS, MAX_STEP);
-        self.at(self.now + duration, SimEvent::Archived(conn));
+        self.schedule(self.now + duration, SimEvent::Archived(conn));
     }
 
     pub(crate) fn abort_step(&mut self, conn: ConnId) {

@@ -133,7 +133,7 @@ impl World {
             .collect();
         for conn in conns {
             // Behind the reply that attached it.
-            self.at(self.now, SimEvent::Put(conn, vec![frame.to_vec()]));
+            self.schedule(self.now, SimEvent::Put(conn, vec![frame.to_vec()]));
         }
     }
 
@@ -152,7 +152,7 @@ impl World {
         let clock = &self.cluster.clocks[domain];
         if clock.running && clock.paced && clock.tick > 0 && self.rng.chance(70.0) {
             let frame = clock_ticked(domain, clock.generation, clock.tick);
-            self.at(self.now, SimEvent::Put(conn, vec![frame]));
+            self.schedule(self.now, SimEvent::Put(conn, vec![frame]));
         }
     }
 
@@ -177,7 +177,7 @@ impl World {
 
     pub(crate) fn move_clocks(&mut self) {
         let wait = self.rng.within(20 * MS, 400 * MS);
-        self.at(self.now + wait, SimEvent::Clocks);
+        self.schedule(self.now + wait, SimEvent::Clocks);
         if self.calm {
             return;
         }

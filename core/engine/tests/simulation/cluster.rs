@@ -222,11 +222,11 @@ impl Cluster {
                 assert_eq!(subscribe.subscription_type, SubscriptionType::Row);
                 let name = subscription_name(&subscribe.statement);
                 let session = self.sessions.get_mut(&conn).unwrap();
-                let entry = session
+                let is_open = session
                     .subs
                     .get(&name)
                     .is_some_and(|stream| !self.streams[*stream].ended);
-                if entry {
+                if is_open {
                     return Answer::now(not_opened("it is open already"));
                 }
                 if rng.chance(odds.not_opened) {
@@ -276,31 +276,31 @@ impl Cluster {
 
     /// Returns a stream's next frame.
     pub(crate) fn publish(&mut self, rng: &mut Rng, stream: usize) -> Option<Vec<u8>> {
-        let entry = &mut self.streams[stream];
-        if entry.ended {
+        let source = &mut self.streams[stream];
+        if source.ended {
             return None;
         }
-        let (name, generation, offset) = (entry.name.clone(), entry.generation, entry.offset);
+        let (name, generation, offset) = (source.name.clone(), source.generation, source.offset);
         Some(match rng.within(0, 100) {
             0..=84 => {
                 let count = rng.within(1, 4);
-                entry.offset += count;
+                source.offset += count;
                 rows(&name, generation, stream as u64, offset..offset + count)
             }
             85..=90 => {
                 let count = rng.within(1, 9);
-                entry.offset += count;
+                source.offset += count;
                 delivery_lost(&name, generation, count)
             }
             91..=96 => {
                 let count = rng.within(1, 9);
-                entry.offset += count;
+                source.offset += count;
                 rows_skipped(&name, generation, count)
             }
             // An unknown generation.
             97..=98 => rows(&name, generation + 1_000_000, stream as u64, 0..1),
             _ => {
-                entry.ended = true;
+                source.ended = true;
                 ended(&name, generation, SubscriptionEndReason::RelayChanged)
             }
         })

@@ -104,15 +104,15 @@ fn number(bytes: &[u8; 16]) -> u64 {
 
 impl World {
     fn reply(&mut self, conn: ConnId, id: u64, body: ReplyBody) {
-        self.at(self.now, SimEvent::Put(conn, vec![reply(id, body)]));
+        self.schedule(self.now, SimEvent::Put(conn, vec![reply(id, body)]));
     }
 
-    fn attachment(&mut self, conn: ConnId, wire: u64) -> Option<&mut Attachment> {
+    fn attachment(&mut self, conn: ConnId, open_id: u64) -> Option<&mut Attachment> {
         self.cluster
             .sessions
             .get_mut(&conn)?
             .endpoints
-            .get_mut(&wire)
+            .get_mut(&open_id)
     }
 
     /// Serves an endpoint request. Returns false for any other request.
@@ -252,14 +252,14 @@ impl World {
         self.rng.chance(self.odds.not_opened).then_some(false)
     }
 
-    fn attach(&mut self, conn: ConnId, wire: u64, name: &str, side: Side) {
+    fn attach(&mut self, conn: ConnId, open_id: u64, name: &str, side: Side) {
         let attachment = Attachment {
             name: name.to_owned(),
             side,
             closing: None,
         };
         let session = self.cluster.sessions.get_mut(&conn).unwrap();
-        session.endpoints.insert(wire, attachment);
+        session.endpoints.insert(open_id, attachment);
     }
 
     fn receive_batch(&mut self, conn: ConnId, id: u64, submit: &SubmitBatchRequest) {
@@ -324,9 +324,9 @@ impl World {
         } else {
             self.rng.within(0, 1500 * MS)
         };
-        let at = self.now + delay;
-        self.at(
-            at,
+        let due = self.now + delay;
+        self.schedule(
+            due,
             SimEvent::Outcome(conn, submit.producer, id, Box::new(body)),
         );
     }
@@ -344,30 +344,36 @@ impl World {
     }
 
     /// A batch has its outcome, unless its producer ended before.
-    pub(crate) fn outcome_of_batch(&mut self, conn: ConnId, wire: u64, id: u64, body: ReplyBody) {
+    pub(crate) fn outcome_of_batch(
+        &mut self,
+        conn: ConnId,
+        open_id: u64,
+        id: u64,
+        body: ReplyBody,
+    ) {
         if let Some(Attachment {
             side: Side::Producer { outstanding, .. },
             ..
-        }) = self.attachment(conn, wire)
+        }) = self.attachment(conn, open_id)
         {
             if outstanding.remove(&id).is_some() {
                 self.reply(conn, id, body);
-                self.close_when_idle(conn, wire);
+                self.close_when_idle(conn, open_id);
             }
         }
     }
 
-    fn close_when_idle(&mut self, conn: ConnId, wire: u64) {
+    fn close_when_idle(&mut self, conn: ConnId, open_id: u64) {
         if let Some(Attachment {
             side: Side::Producer { outstanding, .. },
             closing: Some(close),
             ..
-        }) = self.attachment(conn, wire)
+        }) = self.attachment(conn, open_id)
         {
             if outstanding.is_empty() {
                 let close = *close;
                 let session = self.cluster.sessions.get_mut(&conn).unwrap();
-                session.endpoints.remove(&wire);
+                session.endpoints.remove(&open_id);
                 self.reply(conn, close, producer_closed());
             }
         }
@@ -443,7 +449,7 @@ impl World {
         loop {
             let waiting = queue.len();
             for (conn, session) in &mut self.cluster.sessions {
-                for (wire, attachment) in &mut session.endpoints {
+                for (open_id, attachment) in &mut session.endpoints {
                     let Side::Consumer {
                         credit,
                         reads,
@@ -461,7 +467,7 @@ impl World {
                         if let Some(identity) = queue.pop_front() {
                             endpoints.next += 1;
                             let reference = endpoints.next;
-                            endpoints.references.insert(reference, (*conn, *wire));
+                            endpoints.references.insert(reference, (*conn, *open_id));
                             unsettled.insert(reference, identity);
                             unread.push_back(delivery(identity, reference));
                         }
@@ -491,25 +497,25 @@ impl World {
         self.serve_reads(name);
     }
 
-    fn toggle(&mut self, conn: ConnId, wire: u64) {
+    fn toggle(&mut self, conn: ConnId, open_id: u64) {
         if let Some(Attachment {
             side: Side::Producer { admission: now, .. },
             ..
-        }) = self.attachment(conn, wire)
+        }) = self.attachment(conn, open_id)
         {
             *now = match now {
                 ProducerAdmission::Open => ProducerAdmission::Suspended,
                 ProducerAdmission::Suspended => ProducerAdmission::Open,
             };
-            let frame = admission(wire, *now);
-            self.at(self.now, SimEvent::Put(conn, vec![frame]));
+            let frame = admission(open_id, *now);
+            self.schedule(self.now, SimEvent::Put(conn, vec![frame]));
         }
     }
 
     pub(crate) fn open_admissions(&mut self) {
-        for (conn, wire, is_open) in self.producers() {
+        for (conn, open_id, is_open) in self.producers() {
             if !is_open {
-                self.toggle(conn, wire);
+                self.toggle(conn, open_id);
             }
         }
     }
@@ -517,9 +523,9 @@ impl World {
     fn producers(&self) -> Vec<(ConnId, u64, bool)> {
         let mut all = Vec::new();
         for (conn, session) in &self.cluster.sessions {
-            for (wire, attachment) in &session.endpoints {
+            for (open_id, attachment) in &session.endpoints {
                 if let Side::Producer { admission, .. } = &attachment.side {
-                    all.push((*conn, *wire, *admission == ProducerAdmission::Open));
+                    all.push((*conn, *open_id, *admission == ProducerAdmission::Open));
                 }
             }
         }
@@ -527,9 +533,9 @@ impl World {
     }
 
     /// Ends an attachment: every outcome, and then the end (P-6).
-    fn end_attachment(&mut self, conn: ConnId, wire: u64, reason: ProducerEndReason) {
+    fn end_attachment(&mut self, conn: ConnId, open_id: u64, reason: ProducerEndReason) {
         let session = self.cluster.sessions.get_mut(&conn).unwrap();
-        let Some(attachment) = session.endpoints.remove(&wire) else {
+        let Some(attachment) = session.endpoints.remove(&open_id) else {
             return;
         };
         match &attachment.side {
@@ -537,8 +543,8 @@ impl World {
                 for id in outstanding.keys() {
                     self.reply(conn, *id, batch_unknown(OutcomeUncertainty::OwnerLost));
                 }
-                let frame = producer_ended(wire, reason);
-                self.at(self.now, SimEvent::Put(conn, vec![frame]));
+                let frame = producer_ended(open_id, reason);
+                self.schedule(self.now, SimEvent::Put(conn, vec![frame]));
                 if let Some(close) = attachment.closing {
                     self.reply(conn, close, producer_not_open());
                 }
@@ -557,14 +563,14 @@ impl World {
     fn end_where(&mut self, reason: ProducerEndReason, predicate: impl Fn(&Attachment) -> bool) {
         let mut all = Vec::new();
         for (conn, session) in &self.cluster.sessions {
-            for (wire, attachment) in &session.endpoints {
+            for (open_id, attachment) in &session.endpoints {
                 if predicate(attachment) {
-                    all.push((*conn, *wire));
+                    all.push((*conn, *open_id));
                 }
             }
         }
-        for (conn, wire) in all {
-            self.end_attachment(conn, wire, reason);
+        for (conn, open_id) in all {
+            self.end_attachment(conn, open_id, reason);
         }
     }
 
@@ -575,7 +581,7 @@ impl World {
 
     pub(crate) fn move_endpoints(&mut self) {
         let wait = self.rng.within(20 * MS, 300 * MS);
-        self.at(self.now + wait, SimEvent::Endpoints);
+        self.schedule(self.now + wait, SimEvent::Endpoints);
         if self.calm {
             return;
         }
@@ -583,25 +589,25 @@ impl World {
         let producers = self.producers();
         let mut all = Vec::new();
         for (conn, session) in &self.cluster.sessions {
-            for (wire, attachment) in &session.endpoints {
-                all.push((*conn, *wire, attachment.name.clone()));
+            for (open_id, attachment) in &session.endpoints {
+                all.push((*conn, *open_id, attachment.name.clone()));
             }
         }
         match self.rng.within(0, 100) {
             0..=49 => self.produce(&emitter),
             50..=69 if !producers.is_empty() => {
-                let (conn, wire, is_open) = producers[self.rng.index(producers.len())];
+                let (conn, open_id, is_open) = producers[self.rng.index(producers.len())];
                 if !is_open || self.rng.chance(40.0) {
-                    self.toggle(conn, wire);
+                    self.toggle(conn, open_id);
                 }
             }
             70..=84 if !all.is_empty() => {
                 // An ACK timeout: the same identity, under another reference, later.
-                let (conn, wire, name) = all[self.rng.index(all.len())].clone();
+                let (conn, open_id, name) = all[self.rng.index(all.len())].clone();
                 if let Some(Attachment {
                     side: Side::Consumer { unsettled, .. },
                     ..
-                }) = self.attachment(conn, wire)
+                }) = self.attachment(conn, open_id)
                 {
                     if let Some((reference, identity)) = unsettled.pop_first() {
                         self.cluster.endpoints.expired.insert(reference);
@@ -612,13 +618,13 @@ impl World {
                 }
             }
             85..=89 if !all.is_empty() => {
-                let (conn, wire, _) = all[self.rng.index(all.len())];
+                let (conn, open_id, _) = all[self.rng.index(all.len())];
                 let reason = match self.rng.within(0, 3) {
                     0 => ProducerEndReason::Relocated,
                     1 => ProducerEndReason::OwnerLost,
                     _ => ProducerEndReason::ShuttingDown,
                 };
-                self.end_attachment(conn, wire, reason);
+                self.end_attachment(conn, open_id, reason);
             }
             90 if !all.is_empty() => {
                 let (_, _, name) = all[self.rng.index(all.len())].clone();
@@ -634,14 +640,14 @@ impl World {
             }
             91 if !all.is_empty() => {
                 // A frame for an unknown attachment.
-                let (conn, wire, _) = all[self.rng.index(all.len())];
+                let (conn, open_id, _) = all[self.rng.index(all.len())];
                 self.put(
                     conn,
-                    producer_ended(wire + 1_000_000, ProducerEndReason::Relocated),
+                    producer_ended(open_id + 1_000_000, ProducerEndReason::Relocated),
                 );
                 self.put(
                     conn,
-                    admission(wire + 1_000_000, ProducerAdmission::Suspended),
+                    admission(open_id + 1_000_000, ProducerAdmission::Suspended),
                 );
             }
             _ => {}

@@ -47,7 +47,7 @@ impl Handle {
 struct Sent {
     in_flight: bool,
     last: Option<SubmissionDisposition>,
-    at: u64,
+    sent_at: u64,
 }
 
 #[derive(Default)]
@@ -122,7 +122,7 @@ impl World {
                         submit.batch,
                         send_record.last
                     );
-                    assert!(now >= send_record.at + BACKOFF, "sent again too soon (P-5)");
+                    assert!(now >= send_record.sent_at + BACKOFF, "sent again too soon (P-5)");
                     self.counts.retried += 1;
                 }
                 send_record.in_flight = true;
@@ -164,7 +164,7 @@ impl World {
                         let send_record = workers.sent.get_mut(batch).unwrap();
                         send_record.in_flight = false;
                         send_record.last = Some(outcome.disposition.clone());
-                        send_record.at = now;
+                        send_record.sent_at = now;
                     }
                     _ => {}
                 }
@@ -275,11 +275,11 @@ impl World {
 
     fn free(&mut self, handle: usize) {
         let waits = self.any_waiting(|action| match action {
-            Action::Submit(of, _)
-            | Action::Rejoin(of, _)
-            | Action::Next(of)
-            | Action::Settle(of, ..)
-            | Action::Close(of) => *of == handle,
+            Action::Submit(target, _)
+            | Action::Rejoin(target, _)
+            | Action::Next(target)
+            | Action::Settle(target, ..)
+            | Action::Close(target) => *target == handle,
             _ => false,
         });
         if waits {
@@ -314,12 +314,12 @@ impl World {
 
     fn settle_one(&mut self, handle: usize) {
         let worker = &mut self.workers.handles[handle];
-        let at = self.rng.index(worker.deliveries.len());
+        let position = self.rng.index(worker.deliveries.len());
         let keep = self.rng.chance(10.0);
         let delivery = if keep {
-            worker.deliveries[at].clone()
+            worker.deliveries[position].clone()
         } else {
-            worker.deliveries.swap_remove(at)
+            worker.deliveries.swap_remove(position)
         };
         if self.rng.chance(30.0) {
             self.engine.start_ack(self.time(), &delivery);
@@ -626,8 +626,8 @@ impl World {
         let end = self.now + 60 * SEC;
         loop {
             let mut all = Vec::new();
-            for (at, handle) in self.workers.handles.iter().enumerate() {
-                all.extend(handle.submissions.keys().map(|id| (at, *id)));
+            for (index, handle) in self.workers.handles.iter().enumerate() {
+                all.extend(handle.submissions.keys().map(|id| (index, *id)));
             }
             let submits = self.any_waiting(|action| matches!(action, Action::Submit(..)));
             if !self.writers_are_busy() && all.is_empty() && !submits {

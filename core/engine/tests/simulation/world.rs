@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use nervix_engine::{Cause, Config, ConnId, Engine, Input, Instant, Limits, Now, Origin, Output};
+use nervix_engine::{
+    Cause, Config, ConnId, Engine, Input, Instant, Now, Origin, Output, QueueLimits,
+};
 use nervix_wire::types::*;
 use nervix_wire::{decode_client, decode_server, encode_server_reply_parts, Dialect, Frame};
 
@@ -207,7 +209,7 @@ impl World {
             seed: rng.word(),
         };
         // Room for some 50 events of a subscription.
-        let limits = Limits {
+        let limits = QueueLimits {
             subscription: 32 << 10,
             total: 64 << 10,
         };
@@ -276,7 +278,7 @@ impl World {
         self.trace.push_back(line);
     }
 
-    pub(crate) fn at(&mut self, time: u64, scheduled: SimEvent) {
+    pub(crate) fn schedule(&mut self, time: u64, scheduled: SimEvent) {
         self.sequence += 1;
         self.agenda.insert((time, self.sequence), scheduled);
     }
@@ -284,12 +286,12 @@ impl World {
     pub(crate) fn run(&mut self) -> Stats {
         let span = self.rng.within(10, 60) * SEC;
         self.connect();
-        self.at(self.now, SimEvent::Publish);
-        self.at(self.now + 10 * MS, SimEvent::Act);
-        self.at(self.now + 20 * MS, SimEvent::Clocks);
-        self.at(self.now + 30 * MS, SimEvent::Endpoints);
-        self.at(self.now + 40 * MS, SimEvent::Transactions);
-        self.at(self.now + 200 * MS, SimEvent::Fault);
+        self.schedule(self.now, SimEvent::Publish);
+        self.schedule(self.now + 10 * MS, SimEvent::Act);
+        self.schedule(self.now + 20 * MS, SimEvent::Clocks);
+        self.schedule(self.now + 30 * MS, SimEvent::Endpoints);
+        self.schedule(self.now + 40 * MS, SimEvent::Transactions);
+        self.schedule(self.now + 200 * MS, SimEvent::Fault);
         self.until(self.now + span);
         self.note(|| "---- the faults cease".into());
         self.calm = true;
@@ -345,7 +347,7 @@ impl World {
     /// Checks that the engine has announced all its work: before that time, a wake-up does nothing.
     fn wake_early(&mut self) {
         let announced = self.next_wakeup();
-        if announced.is_none_or(|at| self.now < at) {
+        if announced.is_none_or(|due| self.now < due) {
             self.engine.wake(self.time());
             if let Some(output) = self.engine.poll_output() {
                 let message = self.watch.output(self.now, &output);
@@ -374,8 +376,8 @@ impl World {
             }
             SimEvent::Lost(conn) => self.lost_by_node(conn),
             SimEvent::Closed(conn, cause) => self.closed(conn, cause),
-            SimEvent::Outcome(conn, wire, id, body) => {
-                self.outcome_of_batch(conn, wire, id, *body);
+            SimEvent::Outcome(conn, open_id, id, body) => {
+                self.outcome_of_batch(conn, open_id, id, *body);
             }
             SimEvent::Archived(conn) => self.end_step(conn),
             SimEvent::Clocks => self.move_clocks(),
@@ -384,7 +386,7 @@ impl World {
                 if !self.calm {
                     self.cluster.disturb_transaction(&mut self.rng);
                     let wait = self.rng.within(100 * MS, 3 * SEC);
-                    self.at(self.now + wait, SimEvent::Transactions);
+                    self.schedule(self.now + wait, SimEvent::Transactions);
                 }
             }
             SimEvent::Publish => self.publish(),
@@ -393,14 +395,14 @@ impl World {
                 if !self.calm {
                     self.act();
                     let wait = self.rng.within(MS, 400 * MS);
-                    self.at(self.now + wait, SimEvent::Act);
+                    self.schedule(self.now + wait, SimEvent::Act);
                 }
             }
             SimEvent::Wake => {
                 self.wake_at = None;
                 self.engine.wake(self.time());
                 self.pump();
-                let due = self.next_wakeup().is_some_and(|at| at <= self.now);
+                let due = self.next_wakeup().is_some_and(|time| time <= self.now);
                 assert!(!due, "woken in vain: a wake-up that stays due");
             }
         }
@@ -429,11 +431,11 @@ impl World {
                         let original_transaction =
                             self.watch.original_transaction[reference].clone();
                         let first = !self.cluster.original_transaction.contains_key(reference);
-                        if let (true, Some(of)) = (first, &original_transaction) {
+                        if let (true, Some(transaction_id)) = (first, &original_transaction) {
                             let ends = command.query == "REVERT;";
                             assert!(
-                                ends || !self.is_abandoned(of),
-                                "{} became part of {of}, which was abandoned",
+                                ends || !self.is_abandoned(transaction_id),
+                                "{} became part of {transaction_id}, which was abandoned",
                                 command.query
                             );
                         }
@@ -446,9 +448,9 @@ impl World {
                     let delay = self.delay();
                     let link = self.links.get_mut(&conn).unwrap();
                     link.to_node = link.to_node.max(self.now + delay);
-                    let at = link.to_node;
+                    let due = link.to_node;
                     if !link.dead {
-                        self.at(at, SimEvent::ToNode(conn, frame.to_vec()));
+                        self.schedule(due, SimEvent::ToNode(conn, frame.to_vec()));
                     }
                 }
                 Output::Reset { conn } => {
@@ -458,7 +460,7 @@ impl World {
                         // A runner may hand over what it read before it saw the reset.
                         link.dead = self.rng.chance(70.0);
                         link.finished = true;
-                        self.at(self.now + delay, SimEvent::Lost(conn));
+                        self.schedule(self.now + delay, SimEvent::Lost(conn));
                     }
                 }
                 Output::Done { call, result } => self.done(call, result),
@@ -485,9 +487,9 @@ impl World {
             self.rng.within(0, 2 * MS)
         };
         let wake = wake.max(self.now + 1) + timer_lag;
-        if self.wake_at.is_none_or(|at| wake < at) {
+        if self.wake_at.is_none_or(|due| wake < due) {
             self.wake_at = Some(wake);
-            self.at(wake, SimEvent::Wake);
+            self.schedule(wake, SimEvent::Wake);
         }
     }
 
@@ -541,8 +543,8 @@ impl World {
         let black_holed = link.black_holed;
         self.links.insert(conn, link);
         match refusal {
-            Some(cause) => self.at(self.now + delay, SimEvent::Closed(conn, cause)),
-            None if !black_holed => self.at(self.now + delay, SimEvent::Greet(conn)),
+            Some(cause) => self.schedule(self.now + delay, SimEvent::Closed(conn, cause)),
+            None if !black_holed => self.schedule(self.now + delay, SimEvent::Greet(conn)),
             None => {}
         }
     }
@@ -572,8 +574,8 @@ impl World {
             return;
         }
         link.to_engine = link.to_engine.max(self.now + delay);
-        let at = link.to_engine;
-        self.at(at, SimEvent::ToEngine(conn, frame));
+        let due = link.to_engine;
+        self.schedule(due, SimEvent::ToEngine(conn, frame));
     }
 
     fn arrive_at_engine(&mut self, conn: ConnId, frame: &[u8]) {
@@ -683,7 +685,7 @@ impl World {
             return;
         }
         let ordered = is_ordered(&message.request);
-        let at = if ordered {
+        let due = if ordered {
             session.lane_free = session.lane_free.max(self.now) + service;
             session.lane_free
         } else if is_of_endpoint(&message.request) {
@@ -694,7 +696,7 @@ impl World {
             self.now + service
         };
         session.waiting.insert(id, message.request);
-        self.at(at, SimEvent::Serve(conn, id));
+        self.schedule(due, SimEvent::Serve(conn, id));
     }
 
     /// Records that the server ended a clock attachment.
@@ -739,7 +741,7 @@ impl World {
         if answer.delay > 0 {
             let session = self.cluster.sessions.get_mut(&conn).unwrap();
             session.lane_free = session.lane_free.max(self.now + answer.delay);
-            self.at(
+            self.schedule(
                 self.now + answer.delay,
                 SimEvent::Answered(conn, id, answer.body.map(Box::new)),
             );
@@ -787,13 +789,13 @@ impl World {
             } else {
                 20 * MS
             };
-            let mut at = self.now;
+            let mut due = self.now;
             for part in parts {
-                at += self.rng.within(0, spread + 1);
-                self.at(at, SimEvent::Put(conn, vec![part]));
+                due += self.rng.within(0, spread + 1);
+                self.schedule(due, SimEvent::Put(conn, vec![part]));
             }
         } else {
-            self.at(self.now, SimEvent::Put(conn, vec![reply(id, body)]));
+            self.schedule(self.now, SimEvent::Put(conn, vec![reply(id, body)]));
         }
         if let Some(domain) = attached {
             self.first_tick(conn, &domain);
@@ -803,7 +805,7 @@ impl World {
             let stream = self.cluster.sessions[&conn].subs.get(&name).copied();
             if let Some(stream) = stream.filter(|_| self.rng.chance(50.0)) {
                 if let Some(frame) = self.cluster.publish(&mut self.rng, stream) {
-                    self.at(self.now, SimEvent::Put(conn, vec![frame]));
+                    self.schedule(self.now, SimEvent::Put(conn, vec![frame]));
                 }
             }
         }
@@ -830,7 +832,7 @@ impl World {
             2 => Cause::Violation("not a frame".into()),
             _ => Cause::Lost("reset by peer".into()),
         };
-        let at = if self.rng.chance(50.0) {
+        let due = if self.rng.chance(50.0) {
             link.dead = true;
             self.now + delay
         } else {
@@ -839,7 +841,7 @@ impl World {
         };
         self.note(|| format!("{conn:?} cut"));
         self.lost_by_node(conn);
-        self.at(at, SimEvent::Closed(conn, cause));
+        self.schedule(due, SimEvent::Closed(conn, cause));
     }
 
     fn closed(&mut self, conn: ConnId, cause: Cause) {
@@ -892,7 +894,7 @@ impl World {
 
     fn publish(&mut self) {
         let wait = self.rng.within(MS, 300 * MS);
-        self.at(self.now + wait, SimEvent::Publish);
+        self.schedule(self.now + wait, SimEvent::Publish);
         if self.calm {
             return;
         }
@@ -912,7 +914,7 @@ impl World {
         for _ in 0..count {
             if let Some(frame) = self.cluster.publish(&mut self.rng, stream) {
                 // Never ahead of the reply that opened it.
-                self.at(self.now, SimEvent::Put(conn, vec![frame]));
+                self.schedule(self.now, SimEvent::Put(conn, vec![frame]));
             }
         }
     }
@@ -944,7 +946,7 @@ impl World {
             return;
         }
         let wait = self.rng.within(50 * MS, 4 * SEC);
-        self.at(self.now + wait, SimEvent::Fault);
+        self.schedule(self.now + wait, SimEvent::Fault);
         let nodes = self.cluster.nodes.len();
         let node = self.rng.index(nodes);
         let conns: Vec<_> = self.cluster.sessions.keys().copied().collect();
@@ -1001,9 +1003,9 @@ impl World {
                 };
                 self.put(conn, ending(reason));
                 let delay = self.rng.within(0, 100 * MS);
-                self.at(self.now + delay, SimEvent::Lost(conn));
+                self.schedule(self.now + delay, SimEvent::Lost(conn));
                 let end = self.now + delay + 2 * self.latency;
-                self.at(end, SimEvent::Closed(conn, Cause::Lost("ended".into())));
+                self.schedule(end, SimEvent::Closed(conn, Cause::Lost("ended".into())));
             }
             11 if !conns.is_empty() => {
                 let conn = conns[self.rng.index(conns.len())];

@@ -668,11 +668,11 @@ fn stream_error_message_is_reported() {
 
 #[test]
 fn refusal_error_kinds() {
-    use nervix_batch::Refusal;
+    use nervix_batch::BatchError;
     for (refusal, number) in [
-        (Refusal::Argument("a".into()), INVALID_ARGUMENT),
-        (Refusal::Type("a".into()), TYPE),
-        (Refusal::Stream("a".into()), PROTOCOL),
+        (BatchError::Argument("a".into()), INVALID_ARGUMENT),
+        (BatchError::Type("a".into()), TYPE),
+        (BatchError::Stream("a".into()), PROTOCOL),
     ] {
         assert_eq!(
             take(run_fallible(|| Err(batch_error(refusal)))),

@@ -58,8 +58,8 @@ pub struct Arguments {
 impl Arguments {
     /// The number given for a parameter.
     pub fn number(&self, function: &Function, name: &str) -> Option<u64> {
-        let at = function.takes.iter().position(|(one, _)| *one == name)?;
-        match self.values.get(at) {
+        let index = function.takes.iter().position(|(one, _)| *one == name)?;
+        match self.values.get(index) {
             Some(Argument::Number(number)) => Some(*number),
             _ => None,
         }
@@ -67,8 +67,8 @@ impl Arguments {
 
     /// The bytes given for a parameter.
     pub fn bytes(&self, function: &Function, name: &str) -> Option<&[u8]> {
-        let at = function.takes.iter().position(|(one, _)| *one == name)?;
-        match self.values.get(at) {
+        let index = function.takes.iter().position(|(one, _)| *one == name)?;
+        match self.values.get(index) {
             Some(Argument::Read(memory)) => Some(memory.value()),
             _ => None,
         }
@@ -93,7 +93,7 @@ impl Harness<'_> {
             };
             let is_candidate = |tracked: &TrackedHandle| tracked.object == *object && !tracked.lent;
             let candidates: Vec<usize> = (0..self.tracked.len())
-                .filter(|at| is_candidate(&self.tracked[*at]))
+                .filter(|index| is_candidate(&self.tracked[*index]))
                 .collect();
             if candidates.is_empty() || u.ratio(1, 10)? {
                 (function.call)(&[0]);
@@ -144,11 +144,13 @@ impl Harness<'_> {
         if !function.blocks() {
             return Ok(None);
         }
-        let at = function
+        let index = function
             .takes
             .iter()
             .position(|(_, takes)| matches!(takes, Param::Handle(Object::Cancel)));
-        let Some(Argument::Handle(_, address)) = at.and_then(|at| arguments.values.get(at)) else {
+        let Some(Argument::Handle(_, address)) =
+            index.and_then(|index| arguments.values.get(index))
+        else {
             return Ok(None);
         };
         let address = *address;

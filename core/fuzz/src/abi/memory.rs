@@ -8,7 +8,7 @@ use arrow_schema::ffi::FFI_ArrowSchema;
 /// A host buffer, possibly NULL or misaligned.
 pub struct Memory {
     bytes: Option<Vec<u8>>,
-    at: usize,
+    position: usize,
 }
 
 /// The fill byte of unwritten output buffers.
@@ -16,22 +16,25 @@ const UNTOUCHED: u8 = 0xa5;
 
 impl Memory {
     pub fn null() -> Self {
-        Self { bytes: None, at: 0 }
+        Self {
+            bytes: None,
+            position: 0,
+        }
     }
 
-    pub fn with_bytes(value: &[u8], at: usize) -> Self {
-        let mut bytes = Vec::with_capacity(at + value.len());
-        bytes.resize(at, UNTOUCHED);
+    pub fn with_bytes(value: &[u8], position: usize) -> Self {
+        let mut bytes = Vec::with_capacity(position + value.len());
+        bytes.resize(position, UNTOUCHED);
         bytes.extend_from_slice(value);
         Self {
             bytes: Some(bytes),
-            at,
+            position,
         }
     }
 
     /// Allocates an output buffer.
-    pub fn output(length: usize, at: usize) -> Self {
-        Self::with_bytes(&vec![UNTOUCHED; length], at)
+    pub fn output(length: usize, position: usize) -> Self {
+        Self::with_bytes(&vec![UNTOUCHED; length], position)
     }
 
     pub fn is_null(&self) -> bool {
@@ -39,13 +42,15 @@ impl Memory {
     }
 
     pub fn address(&mut self) -> u64 {
-        let at = self.at;
+        let position = self.position;
         let pointer = self.bytes.as_mut();
-        pointer.map_or(0, |bytes| bytes.as_mut_ptr().wrapping_add(at) as u64)
+        pointer.map_or(0, |bytes| bytes.as_mut_ptr().wrapping_add(position) as u64)
     }
 
     pub fn value(&self) -> &[u8] {
-        self.bytes.as_deref().map_or(&[], |bytes| &bytes[self.at..])
+        self.bytes
+            .as_deref()
+            .map_or(&[], |bytes| &bytes[self.position..])
     }
 
     pub fn is_untouched(&self) -> bool {

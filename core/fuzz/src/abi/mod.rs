@@ -74,8 +74,8 @@ pub struct Function {
 
 impl Function {
     fn by_name(name: &str) -> &'static Self {
-        let entry = FUNCTIONS.iter().find(|function| function.name == name);
-        entry.unwrap_or_else(|| panic!("the headers have no {name}"))
+        let found = FUNCTIONS.iter().find(|function| function.name == name);
+        found.unwrap_or_else(|| panic!("the headers have no {name}"))
     }
 
     fn frees(&self) -> bool {
@@ -111,8 +111,8 @@ static COUNTS: [Count; 256] = [const {
 }; 256];
 
 fn count(function: &Function) -> &'static Count {
-    let at = FUNCTIONS.iter().position(|one| one.name == function.name);
-    &COUNTS[at.unwrap()]
+    let index = FUNCTIONS.iter().position(|one| one.name == function.name);
+    &COUNTS[index.unwrap()]
 }
 
 /// A handle owned or borrowed by the fuzzer.
@@ -287,7 +287,7 @@ impl<'n> Harness<'n> {
     fn batch(&mut self) {
         self.step("nx_producer_schema", &[]);
         self.step("nx_batch_builder_new", &[("rows", Override::Number(2))]);
-        let at = |column| ("column", Override::Number(column));
+        let in_column = |column| ("column", Override::Number(column));
         let level = |level| ("level", Override::Number(level));
         let numbers = |numbers: &[u64]| -> Vec<u8> {
             numbers
@@ -296,13 +296,22 @@ impl<'n> Harness<'n> {
                 .collect()
         };
         let fixed = |harness: &mut Self, column, inner, values: &[u8]| {
-            let overrides = [at(column), level(inner), ("values", Override::Text(values))];
+            let overrides = [
+                in_column(column),
+                level(inner),
+                ("values", Override::Text(values)),
+            ];
             harness.step("nx_batch_builder_fixed", &overrides);
         };
         let texts = |harness: &mut Self, column, inner, ends: &[u64], data: &[u8]| {
             let ends = numbers(ends);
             let (ends, data) = (Override::Text(&ends), Override::Text(data));
-            let overrides = [at(column), level(inner), ("offsets", ends), ("data", data)];
+            let overrides = [
+                in_column(column),
+                level(inner),
+                ("offsets", ends),
+                ("data", data),
+            ];
             harness.step("nx_batch_builder_varlen", &overrides);
         };
         fixed(self, 0, 0, &[1, 0, 0, 0, 2, 0, 0, 0]);
@@ -311,12 +320,12 @@ impl<'n> Harness<'n> {
         texts(self, 3, 0, &[0, 0, 3], b"raw");
         self.step(
             "nx_batch_builder_states",
-            &[at(3), ("states", Override::Text(&[2, 1]))],
+            &[in_column(3), ("states", Override::Text(&[2, 1]))],
         );
         let lists = numbers(&[0, 2, 3]);
         self.step(
             "nx_batch_builder_offsets",
-            &[at(4), level(0), ("offsets", Override::Text(&lists))],
+            &[in_column(4), level(0), ("offsets", Override::Text(&lists))],
         );
         texts(self, 4, 1, &[0, 1, 1, 3], b"xyz");
         fixed(self, 5, 1, &[1, 0, 2, 0, 3, 0, 4, 0]);
@@ -409,10 +418,10 @@ impl<'n> Harness<'n> {
             );
             self.step("nxx_error_data", &[]);
             self.step("nxx_infer_columns", &[]);
-            let at = |column| [("column", Override::Number(column))];
-            self.step("nx_batch_varlen", &at(1));
-            self.step("nx_batch_fixed", &at(2));
-            self.step("nx_batch_offsets", &at(4));
+            let in_column = |column| [("column", Override::Number(column))];
+            self.step("nx_batch_varlen", &in_column(1));
+            self.step("nx_batch_fixed", &in_column(2));
+            self.step("nx_batch_offsets", &in_column(4));
         }
         if part(5) && self.holds(Object::Delivery) {
             self.step("nx_delivery_ack", &[]);
@@ -424,11 +433,11 @@ impl<'n> Harness<'n> {
             self.step("nx_producer_submit", &[]);
         }
         if part(0) && self.holds(Object::Producer) && self.step("nx_session_next_event", &[]) {
-            let at = |column| [("column", Override::Number(column))];
-            self.step("nx_event_column_varlen", &at(1));
-            self.step("nx_event_cell_varlen", &at(1));
-            self.step("nx_event_column_fixed", &at(2));
-            self.step("nx_event_column_states", &at(3));
+            let in_column = |column| [("column", Override::Number(column))];
+            self.step("nx_event_column_varlen", &in_column(1));
+            self.step("nx_event_cell_varlen", &in_column(1));
+            self.step("nx_event_column_fixed", &in_column(2));
+            self.step("nx_event_column_states", &in_column(3));
             self.step("nxx_event_batch", &[]);
             let first = || ("position", Override::Number(0));
             let one = || ("count", Override::Number(1));
@@ -674,13 +683,13 @@ impl<'n> Harness<'n> {
     fn end(&mut self, u: &mut Unstructured<'_>) {
         self.tracked.retain(|tracked| !tracked.lent);
         while !self.tracked.is_empty() {
-            let at = u.choose_index(self.tracked.len()).unwrap_or(0);
-            self.release(at);
+            let index = u.choose_index(self.tracked.len()).unwrap_or(0);
+            self.release(index);
         }
     }
 
-    fn release(&mut self, at: usize) {
-        let tracked = &mut self.tracked[at];
+    fn release(&mut self, index: usize) {
+        let tracked = &mut self.tracked[index];
         tracked.check();
         let mut functions = FUNCTIONS.iter().filter(|function| function.frees());
         let free = functions.find(|function| match function.takes {
@@ -690,7 +699,7 @@ impl<'n> Harness<'n> {
         (free.expect("every object has a release function").call)(&[tracked.address]);
         tracked.references -= 1;
         if tracked.references == 0 {
-            self.tracked.swap_remove(at);
+            self.tracked.swap_remove(index);
         }
     }
 

@@ -89,10 +89,10 @@ impl Harness<'_> {
         let is_known = |tracked: &TrackedHandle| {
             tracked.object == object && tracked.address == address && !tracked.lent
         };
-        if let Some(at) = self.tracked.iter().position(is_known) {
+        if let Some(index) = self.tracked.iter().position(is_known) {
             assert!(is_counted(object), "{object:?} handed out twice");
-            self.tracked[at].references += 1;
-            return &mut self.tracked[at];
+            self.tracked[index].references += 1;
+            return &mut self.tracked[index];
         }
         self.tracked.push(TrackedHandle::new(object, address));
         self.tracked.last_mut().unwrap()

@@ -709,7 +709,7 @@ fn rows_schema() -> RowSchema {
         ScalarType::Bytes,
         ScalarType::Datetime,
     ];
-    let mut fields: Vec<_> = scalars.map(|of| field("f", scalar(of))).into();
+    let mut fields: Vec<_> = scalars.map(|kind| field("f", scalar(kind))).into();
     fields.push(field(
         "l",
         FieldType {

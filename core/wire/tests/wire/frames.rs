@@ -33,7 +33,7 @@ fn submit(batch: Bytes) -> ClientMessage {
 fn shared_batch_encodes_identically() {
     let dialect = Dialect::default();
     for length in (0..20).chain(4090..4130) {
-        let batch: Bytes = (0..length).map(|at| at as u8).collect();
+        let batch: Bytes = (0..length).map(|offset| offset as u8).collect();
         let request = encode_request(submit(batch.clone()), &dialect).unwrap();
         assert_eq!(request.batch.is_empty(), length < 4096);
         assert_eq!(request.to_vec(), encode_client(&submit(batch)).unwrap());
@@ -265,11 +265,11 @@ fn rejects_out_of_bounds_offset() {
 #[test]
 fn text_that_is_not_utf8_is_refused() {
     let mut bytes = encode_server(&notice("hello".into())).unwrap();
-    let at = bytes
+    let offset = bytes
         .windows(5)
         .position(|window| window == b"hello")
         .unwrap();
-    bytes[at] = 0xff;
+    bytes[offset] = 0xff;
     assert_eq!(refusal(&bytes).0, "F-3");
 }
 

@@ -127,10 +127,10 @@ fn row_bit_flips_never_panic() {
         panic!("expected rows");
     };
     assert!(frame.check(Arc::new(schema())).is_ok());
-    for at in 0..bytes.len() {
+    for offset in 0..bytes.len() {
         for bit in 0..8 {
             let mut mutated_frame = bytes.clone();
-            mutated_frame[at] ^= 1 << bit;
+            mutated_frame[offset] ^= 1 << bit;
             read(&mutated_frame);
         }
     }
@@ -153,9 +153,9 @@ fn fast_path_matches_generic_decoder() {
     for _ in 0..frames {
         let mut mutated_frame = valid_frame.clone();
         for _ in 0..=next(3) {
-            let at = next(mutated_frame.len());
+            let offset = next(mutated_frame.len());
             // Small values are plausible offsets, tags and lengths.
-            mutated_frame[at] = [
+            mutated_frame[offset] = [
                 next(24),
                 next(256),
                 mutated_frame[next(valid_frame.len())] as usize,
@@ -203,17 +203,19 @@ fn doubled(lists: usize) -> Vec<u8> {
         generation: 1,
     };
     let mut bytes = encode_rows(&handle, &newest(), None, &[vec![cell]]).unwrap();
-    let number = |bytes: &[u8], at: usize| {
-        u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
+    let number = |bytes: &[u8], offset: usize| {
+        u32::from_le_bytes(bytes[offset..offset + 4].try_into().unwrap()) as usize
     };
     let mut patch_count = 0;
-    for at in (0..bytes.len() - 12).step_by(4) {
-        let [first, second] = [4, 8].map(|entry| at + entry + number(&bytes, at + entry));
+    for offset in (0..bytes.len() - 12).step_by(4) {
+        let [first, second] = [4, 8].map(|entry| offset + entry + number(&bytes, offset + entry));
         // Both elements lie behind their vector.
-        if number(&bytes, at) == 2 && first.max(second) < bytes.len() && first.min(second) > at + 8
+        if number(&bytes, offset) == 2
+            && first.max(second) < bytes.len()
+            && first.min(second) > offset + 8
         {
-            let shared_offset = u32::try_from(first - at - 8).unwrap();
-            bytes[at + 8..at + 12].copy_from_slice(&shared_offset.to_le_bytes());
+            let shared_offset = u32::try_from(first - offset - 8).unwrap();
+            bytes[offset + 8..offset + 12].copy_from_slice(&shared_offset.to_le_bytes());
             patch_count += 1;
         }
     }
@@ -258,9 +260,9 @@ proptest! {
         mut bytes in sample(),
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0u32..8), 1..4),
     ) {
-        for (at, bit) in flips {
-            let at = at.index(bytes.len());
-            bytes[at] ^= 1 << bit;
+        for (offset, bit) in flips {
+            let offset = offset.index(bytes.len());
+            bytes[offset] ^= 1 << bit;
         }
         read(&bytes);
     }

@@ -49,7 +49,7 @@ fn aligned(bytes: &[u8]) -> bool {
 fn delivery_batch_is_aligned() {
     for length in [1, 7, 64, 1000, 100_001] {
         for (relay, fingerprint) in [("r", false), ("a_longer_name", true), ("four", true)] {
-            let batch: Vec<u8> = (0..length).map(|at| at as u8).collect();
+            let batch: Vec<u8> = (0..length).map(|offset| offset as u8).collect();
             let message = delivery(&batch, relay, fingerprint);
             let bytes = encode_server(&message).unwrap();
             for piece in [1, 3, 64, 4096, bytes.len()] {
@@ -106,10 +106,10 @@ fn other_input_is_aligned_at_start() {
     }
     // A corrupt frame must not cause an out-of-bounds read.
     let bytes = encode_server(&delivery(b"batch", "r", true)).unwrap();
-    for at in 0..bytes.len() {
+    for offset in 0..bytes.len() {
         for value in [0, 1, 0x7f, 0xff] {
             let mut damaged = bytes.clone();
-            damaged[at] = value;
+            damaged[offset] = value;
             assert_eq!(
                 Frame::received(damaged.len(), &[&damaged]).as_slice(),
                 damaged

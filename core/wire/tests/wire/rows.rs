@@ -330,10 +330,10 @@ fn list_element_is_never_null_or_redacted() {
 /// Changes the tag of the only cell of the only row.
 fn with_cell_tag(bytes: &[u8], tag: u8) -> Vec<u8> {
     use super::walk::{follow, slot};
-    let at = |table, number| follow(bytes, slot(bytes, table, number).unwrap());
-    let batch = at(at(follow(bytes, 0), 6), 6);
-    let row = follow(bytes, at(batch, 6) + 4);
-    let cell = follow(bytes, at(row, 4) + 4);
+    let child = |table, number| follow(bytes, slot(bytes, table, number).unwrap());
+    let batch = child(child(follow(bytes, 0), 6), 6);
+    let row = follow(bytes, child(batch, 6) + 4);
+    let cell = follow(bytes, child(row, 4) + 4);
     let mut mutated_frame = bytes.to_vec();
     mutated_frame[slot(bytes, cell, 4).unwrap()] = tag;
     mutated_frame

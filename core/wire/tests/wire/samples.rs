@@ -3,7 +3,7 @@
 //! `T::sample(n)` for `n < T::count()` covers each union member, enum value, absent field and zero
 //! in the protocol version selected by `set_protocol`.
 
-use std::cell::Cell as Place;
+use std::cell::Cell as StdCell;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -13,20 +13,20 @@ use nervix_wire::{Dialect, ProtocolVersion, RowsFrame};
 use super::repairs;
 
 thread_local! {
-    static FORM: Place<ProtocolVersion> = const { Place::new(ProtocolVersion::Nxsm) };
+    static PROTOCOL: StdCell<ProtocolVersion> = const { StdCell::new(ProtocolVersion::Nxsm) };
 }
 
 /// Selects the protocol version for this thread's samples.
 pub(crate) fn set_protocol(protocol: ProtocolVersion) {
-    FORM.set(protocol);
+    PROTOCOL.set(protocol);
 }
 
 pub(crate) fn dialect() -> Dialect {
-    Dialect::new(FORM.get())
+    Dialect::new(PROTOCOL.get())
 }
 
-fn column() -> usize {
-    FORM.get() as usize
+fn protocol_index() -> usize {
+    PROTOCOL.get() as usize
 }
 
 /// One number per protocol version.
@@ -172,7 +172,7 @@ impl<T: Sample> Sample for Unread<T> {
     }
 
     fn sample(n: usize) -> Self {
-        Self((FORM.get() == ProtocolVersion::Nxsm).then(|| T::sample(n)))
+        Self((PROTOCOL.get() == ProtocolVersion::Nxsm).then(|| T::sample(n)))
     }
 }
 
@@ -218,7 +218,7 @@ macro_rules! table {
         impl Sample for $name {
             fn count() -> usize {
                 static COUNT: [OnceLock<usize>; 2] = [const { OnceLock::new() }; 2];
-                *COUNT[column()]
+                *COUNT[protocol_index()]
                     .get_or_init(|| [$(<$type>::count()),*].into_iter().max().unwrap_or(1))
             }
 
@@ -226,7 +226,7 @@ macro_rules! table {
                 let value = Self {$(
                     $field: {
                         // A field that some protocol version lacks is optional.
-                        let missing = per_protocol!($slot)[column()] == 0;
+                        let missing = per_protocol!($slot)[protocol_index()] == 0;
                         #[allow(unused_mut)]
                         let mut value = <$type>::sample(if missing { 0 } else { n });
                         $($(value.$rule($($($limit),*)?);)*)?
@@ -264,7 +264,7 @@ macro_rules! union {
         impl Sample for $name {
             fn count() -> usize {
                 static COUNT: [OnceLock<usize>; 2] = [const { OnceLock::new() }; 2];
-                *COUNT[column()].get_or_init(|| 0 $(+ match per_protocol!($tag)[column()] {
+                *COUNT[protocol_index()].get_or_init(|| 0 $(+ match per_protocol!($tag)[protocol_index()] {
                     0 => 0,
                     _ => <member!($($type)?)>::count(),
                 })*)
@@ -274,7 +274,7 @@ macro_rules! union {
             fn sample(n: usize) -> Self {
                 let mut n = n % Self::count();
                 $(
-                    let count = match per_protocol!($tag)[column()] {
+                    let count = match per_protocol!($tag)[protocol_index()] {
                         0 => 0,
                         _ => <member!($($type)?)>::count(),
                     };
@@ -317,11 +317,11 @@ macro_rules! choice {
 
         impl Sample for $name {
             fn count() -> usize {
-                Self::LISTED[column()].len()
+                Self::LISTED[protocol_index()].len()
             }
 
             fn sample(n: usize) -> Self {
-                Self::LISTED[column()][n % Self::count()]
+                Self::LISTED[protocol_index()][n % Self::count()]
             }
         }
     };

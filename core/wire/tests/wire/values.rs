@@ -123,7 +123,7 @@ fn absent_position_differs_from_zero() {
     let on_the_wire = |bytes: &[u8]| {
         let root = follow(bytes, 0);
         let request = follow(bytes, slot(bytes, root, 8).unwrap());
-        slot(bytes, request, 10).map(|at| bytes[at..at + 8].to_vec())
+        slot(bytes, request, 10).map(|offset| bytes[offset..offset + 8].to_vec())
     };
     assert_eq!(on_the_wire(&bytes(None)), None);
     assert_eq!(on_the_wire(&bytes(Some(0))), Some(vec![0; 8]));

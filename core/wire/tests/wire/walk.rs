@@ -64,8 +64,8 @@ impl Mutation {
     pub(crate) fn apply(&self, frame: &[u8]) -> Vec<u8> {
         let mut mutated_frame = frame.to_vec();
         match &self.change {
-            Change::Put(at, bytes) => {
-                mutated_frame[*at..at + bytes.len()].copy_from_slice(bytes);
+            Change::Put(offset, bytes) => {
+                mutated_frame[*offset..offset + bytes.len()].copy_from_slice(bytes);
             }
             Change::Remove(table, slot) => {
                 // Tables share vtables, so this one gets its own, at the end of the frame.
@@ -87,16 +87,16 @@ fn vtable(bytes: &[u8], table: usize) -> usize {
     usize::try_from(table as i64 - i64::from(vtable_offset)).unwrap()
 }
 
-pub(crate) fn u16_at(bytes: &[u8], at: usize) -> usize {
-    u16::from_le_bytes(bytes[at..at + 2].try_into().unwrap()).into()
+pub(crate) fn u16_at(bytes: &[u8], offset: usize) -> usize {
+    u16::from_le_bytes(bytes[offset..offset + 2].try_into().unwrap()).into()
 }
 
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> usize {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> usize {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().unwrap()) as usize
 }
 
-pub(crate) fn follow(bytes: &[u8], at: usize) -> usize {
-    at + u32_at(bytes, at)
+pub(crate) fn follow(bytes: &[u8], offset: usize) -> usize {
+    offset + u32_at(bytes, offset)
 }
 
 /// The offset of a slot's field, if present.
@@ -129,9 +129,9 @@ pub(crate) fn mutations(bytes: &[u8], root: &str) -> Vec<Mutation> {
     all_mutations
 }
 
-fn visit(bytes: &[u8], table: &'static Table, at: usize, all_mutations: &mut Vec<Mutation>) {
+fn visit(bytes: &[u8], table: &'static Table, position: usize, all_mutations: &mut Vec<Mutation>) {
     for field in &table.fields {
-        let Some(offset) = slot(bytes, at, field.slot) else {
+        let Some(offset) = slot(bytes, position, field.slot) else {
             continue;
         };
         let mut change = |label, change| {
@@ -145,9 +145,11 @@ fn visit(bytes: &[u8], table: &'static Table, at: usize, all_mutations: &mut Vec
             });
         };
         for rule in &field.rules {
-            let mut put = |label, at, bytes: &[u8]| change(label, Change::Put(at, bytes.to_vec()));
+            let mut put = |label, position, bytes: &[u8]| {
+                change(label, Change::Put(position, bytes.to_vec()))
+            };
             match rule {
-                Rule::Present => change("absent", Change::Remove(at, field.slot)),
+                Rule::Present => change("absent", Change::Remove(position, field.slot)),
                 Rule::NonZero => put("zero", offset, &vec![0; size(&field.kind)]),
                 Rule::NonEmpty => put("empty", follow(bytes, offset), &[0; 4]),
                 Rule::Length => {
@@ -170,7 +172,8 @@ fn visit(bytes: &[u8], table: &'static Table, at: usize, all_mutations: &mut Vec
                 }
             }
         }
-        let mut put = |label, at, bytes: &[u8]| change(label, Change::Put(at, bytes.to_vec()));
+        let mut put =
+            |label, position, bytes: &[u8]| change(label, Change::Put(position, bytes.to_vec()));
         match &field.kind {
             Kind::Enum(count) => {
                 put("the value past its last", offset, &[*count]);
@@ -181,8 +184,8 @@ fn visit(bytes: &[u8], table: &'static Table, at: usize, all_mutations: &mut Vec
                 put("the member past its last", offset, &[past]);
                 put("no member", offset, &[0]);
                 put("the highest member", offset, &[255]);
-                change("no value", Change::Remove(at, field.slot + 2));
-                let value = slot(bytes, at, field.slot + 2).unwrap();
+                change("no value", Change::Remove(position, field.slot + 2));
+                let value = slot(bytes, position, field.slot + 2).unwrap();
                 let member = members[usize::from(bytes[offset]) - 1];
                 visit(
                     bytes,
