@@ -122,7 +122,10 @@ impl World {
                         submit.batch,
                         send_record.last
                     );
-                    assert!(now >= send_record.sent_at + BACKOFF, "sent again too soon (P-5)");
+                    assert!(
+                        now >= send_record.sent_at + BACKOFF,
+                        "sent again too soon (P-5)"
+                    );
                     self.counts.retried += 1;
                 }
                 send_record.in_flight = true;

@@ -103,12 +103,12 @@ struct Count {
     succeeded: AtomicU32,
 }
 
-static COUNTS: [Count; 256] = [const {
+static COUNTS: [Count; FUNCTIONS.len()] = [const {
     Count {
         call_count: AtomicU32::new(0),
         succeeded: AtomicU32::new(0),
     }
-}; 256];
+}; FUNCTIONS.len()];
 
 fn count(function: &Function) -> &'static Count {
     let index = FUNCTIONS.iter().position(|one| one.name == function.name);
