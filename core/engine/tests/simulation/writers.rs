@@ -31,6 +31,7 @@ impl World {
         else {
             let options = WriterOptions {
                 ordered: self.rng.chance(30.0),
+                reopen: self.rng.chance(40.0),
                 ..options()
             };
             self.writers.push(Writer {
