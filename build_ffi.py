@@ -166,7 +166,31 @@ _ENUMS_HEAD = '''\
 A newer library may use numbers that this version has no names for. They stay numbers.
 """
 
-from nervix_ffi._enum import NamedEnum
+from enum import Enum
+
+from nervix_ffi._util.enum import NamedEnum
+
+
+class ConnectionState(str, Enum):
+    """The value of ``Session.connection_state``. Members compare and print as strings.
+
+    >>> print(session.connection_state)
+    online
+    """
+
+    #: The session is connected.
+    ONLINE = "online"
+    #: A connection attempt is in progress.
+    CONNECTING = "connecting"
+    #: The last attempt failed and will be retried.
+    UNREACHABLE = "unreachable"
+    #: The credentials are no longer valid.
+    REFUSED = "refused"
+    #: The session was closed.
+    CLOSED = "closed"
+
+    def __str__(self) -> str:
+        return self.value
 '''
 
 

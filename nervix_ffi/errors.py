@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from nervix_ffi._text import describe_partial, printable_text
+from nervix_ffi._util.text import describe_partial, printable_text
 from nervix_ffi.enums import EndReason, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
     from nervix_ffi import Execution, Submission, aio
-    from nervix_ffi._results.load import LoadResult
+    from nervix_ffi._load.result import LoadResult
     from nervix_ffi._results.outcome import Outcome, TransactionStatus
     from nervix_ffi._results.submission import SubmissionOutcome
-    from nervix_ffi._results.writer import FailedRows
+    from nervix_ffi._writer.results import FailedRows
 
 
 class Error(Exception):

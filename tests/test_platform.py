@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from nervix_ffi import aio
-from nervix_ffi._platform import try_lock
+from nervix_ffi._util.platform import try_lock
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.support.programs import start_python
 

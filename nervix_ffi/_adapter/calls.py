@@ -22,7 +22,7 @@ from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check, read_error
 from nervix_ffi._native.owner import Owner, address_of, adopt
 from nervix_ffi._native.waker import Waiters, Waker
-from nervix_ffi._platform import register_at_fork
+from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.enums import ErrorKind
 from nervix_ffi.errors import (
     CancelledError,
@@ -210,7 +210,7 @@ def wait(
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
-    """Make a call, in place of ``nervix_ffi._runtime.wait.wait``."""
+    """Make a call, in place of ``nervix_ffi._native.wait.wait``."""
     call = _BlockingCall()
     try:
         call.token = new_token(deadline)

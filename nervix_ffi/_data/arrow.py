@@ -57,7 +57,7 @@ def import_pyarrow() -> Any:
     return pyarrow
 
 
-class Table:
+class ArrowRows:
     """Rows that Arrow libraries accept directly, as in ``polars.DataFrame(rows)``.
 
     This is the type of ``StatePage.batches``, and the base class of Batch and Delivery.
@@ -103,7 +103,7 @@ class Table:
         return polars.DataFrame(self)
 
 
-class Exported(Table):
+class Exported(ArrowRows):
     """An Arrow exporter for a native batch."""
 
     def __init__(self, batch: CData) -> None:

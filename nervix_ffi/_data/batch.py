@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data import arrow
-from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
+from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowRows, ArrowStreamExporter
 from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
 from nervix_ffi._data.convert import convert_arrow
 from nervix_ffi._data.fields import Field
@@ -22,8 +22,8 @@ from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, require
 from nervix_ffi._native.owner import Owner, borrow
-from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
+from nervix_ffi._util.text import printable_name
 from nervix_ffi.errors import InvalidArgumentError, ProtocolError
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 
-class Batch(Table, RowContainer):
+class Batch(ArrowRows, RowContainer):
     """An immutable, thread-safe batch of rows, from ``Producer.batch`` or ``Delivery.batch``.
 
     >>> producer = session.open_producer("till", "item STRING, cents I64")

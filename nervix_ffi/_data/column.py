@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nervix_ffi._data.cells import split_cells, zip_cells
 from nervix_ffi._data.fields import Field
-from nervix_ffi._data.times import Duration, Timestamp
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.library import ffi
 from nervix_ffi._native.marshal import NULL, check
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.text import printable_name
+from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import CellState, Type
 from nervix_ffi.errors import TypeMismatchError, UnsupportedError
 

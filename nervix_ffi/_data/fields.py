@@ -15,10 +15,10 @@ from nervix_ffi._data.models import (
     model_hints,
     omissible_keys,
 )
-from nervix_ffi._data.times import Duration, Timestamp
 from nervix_ffi._native.lexer import fold_name, tokenize
 from nervix_ffi._native.library import ffi
 from nervix_ffi._native.marshal import NULL
+from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import InvalidArgumentError
 

@@ -7,8 +7,8 @@ from html import escape
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.values import Redacted
-from nervix_ffi._partial import reported
-from nervix_ffi._text import printable_text, truncate
+from nervix_ffi._native.partial import reported
+from nervix_ffi._util.text import printable_text, truncate
 
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch

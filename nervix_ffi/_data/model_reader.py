@@ -21,7 +21,7 @@ from nervix_ffi._data.models import (
     omissible_keys,
     pydantic_fields,
 )
-from nervix_ffi._data.times import Duration, Timestamp
+from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import DataError, TypeMismatchError
 

@@ -24,11 +24,11 @@ from nervix_ffi._data.convert import CoreOptions, convert_text, relocate
 from nervix_ffi._data.fields import Field, Level
 from nervix_ffi._data.models import as_dict, is_secret, unwrap
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._data.times import Duration, Timestamp, measure_time
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._util.times import Duration, Timestamp, measure_time
 from nervix_ffi.enums import CellState, Type
 from nervix_ffi.errors import DataError
 

@@ -16,12 +16,12 @@ from nervix_ffi._data.convert import field_name
 from nervix_ffi._data.fields import Field, FieldParser, Level, arrow_fields, model_fields
 from nervix_ffi._data.html import show_schema
 from nervix_ffi._data.pandas import frame_schema, is_frame
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import bundled, ffi, lib
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, encode, read_bytes
 from nervix_ffi._native.owner import Owner, adopt
-from nervix_ffi._text import one_line
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.text import one_line
 from nervix_ffi.enums import Part, Type
 from nervix_ffi.errors import DataError, InvalidArgumentError
 

@@ -7,7 +7,7 @@ import time
 from types import SimpleNamespace
 
 from nervix_ffi._native.waker import Waiters
-from nervix_ffi._pickling import refuse_pickling
+from nervix_ffi._util.pickling import refuse_pickling
 from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentError
 
 #: The wait for a timeout of 0. The library checks the deadline before returning a ready result.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from nervix_ffi._native.waker import Waiters
-from nervix_ffi._pickling import refuse_pickling
+from nervix_ffi._util.pickling import refuse_pickling
 from nervix_ffi.errors import ClosedError
 
 if TYPE_CHECKING:

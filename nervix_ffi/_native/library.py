@@ -10,7 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
-from nervix_ffi._platform import LIBRARY_FILE
+from nervix_ffi._util.platform import LIBRARY_FILE
 
 try:
     from nervix_ffi._ffi import ffi
@@ -158,3 +158,14 @@ def library() -> Library:
 def has_extension(prefix: str) -> bool:
     """Return whether every function whose name starts with ``prefix`` is available."""
     return not any(name.startswith(prefix) for name in unsupported)
+
+
+def get_include() -> str:
+    """Return the directory that contains ``nervix_client.h`` and ``nervix_client_ext.h``.
+
+    Pass it to a C or C++ compiler with ``-I``, and link against ``library().path``.
+    """
+    package = Path(__file__).resolve().parent.parent
+    installed = package / "include"
+    # An editable install uses the headers of the source tree.
+    return str(installed if installed.is_dir() else package.parent / "include")

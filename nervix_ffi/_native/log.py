@@ -16,7 +16,8 @@ from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import check, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
-from nervix_ffi._text import one_line
+from nervix_ffi._util.text import one_line
+from nervix_ffi._util.times import Timestamp
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -45,7 +46,7 @@ class Notice:
             "interrupted" and "internal" are transient; any other class points to the data.
         node_kind: The kind of the model in which the row failed.
         node: That model's name.
-        received_at: When the notice arrived, in seconds since the Unix epoch.
+        received_at: When the notice arrived.
     """
 
     level: str
@@ -54,7 +55,7 @@ class Notice:
     error_class: str | None = None
     node_kind: str | None = None
     node: str | None = None
-    received_at: float = field(default=0.0, compare=False)
+    received_at: Timestamp = field(default=Timestamp(0), compare=False)
 
     def __str__(self) -> str:
         return f"{self.level}: {one_line(self.message)}"
@@ -120,7 +121,8 @@ def _take_records(session: CData) -> list[_Record]:
 def _read_notice(record: _Record) -> Notice:
     error = record["error"] or {}
     details = record["kind"], error.get("class"), error.get("kind"), error.get("node")
-    return Notice(record["level"], record["message"], *details, record["unix_millis"] / 1000)
+    received_at = Timestamp(record["unix_millis"] * 1_000_000)
+    return Notice(record["level"], record["message"], *details, received_at)
 
 
 def _log_records(records: list[_Record], unlogged: list[_Record]) -> None:

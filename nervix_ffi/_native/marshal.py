@@ -7,10 +7,11 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import VARIABLE, compiled, ffi, has_extension, lib, library
 from nervix_ffi._native.owner import Owner, adopt
-from nervix_ffi._text import one_line
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.text import one_line
+from nervix_ffi._util.times import Duration
 from nervix_ffi.enums import ErrorKind, OpenRefusal, RestorationCause
 from nervix_ffi.errors import (
     CancelledError,
@@ -157,13 +158,13 @@ def read_json(function: Callable[[CData, CData], bool], handle: CData) -> Any:
 
 def read_restoration(
     function: Callable[..., bool], event: CData
-) -> tuple[RestorationCause | int | None, str | None, float | None]:
-    """Return the cause, message and retry delay in seconds of a failed restoration, if known."""
+) -> tuple[RestorationCause | int | None, str | None, Duration | None]:
+    """Return the cause, message and retry delay of a failed restoration, if known."""
     outputs = call_with_outputs(function, event, out="nxx_restoration_cause text uint64_t")
     if outputs is None:
         return None, None, None
     cause, message, delay_ns = outputs
-    return enum_or_int(RestorationCause, cause), message, delay_ns / 1e9
+    return enum_or_int(RestorationCause, cause), message, Duration(delay_ns)
 
 
 def check(error: CData) -> None:

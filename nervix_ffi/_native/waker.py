@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import call_with_outputs, check
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._platform import register_at_fork
+from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.errors import ClosedError
 
 if TYPE_CHECKING:

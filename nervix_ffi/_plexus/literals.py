@@ -8,7 +8,7 @@ from decimal import Decimal
 from itertools import chain, count
 
 from nervix_ffi._data.rows import plain
-from nervix_ffi._data.times import Timestamp, measure_time
+from nervix_ffi._util.times import Timestamp, measure_time
 
 _I64 = range(-(2**63), 2**63)
 

@@ -17,7 +17,7 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import check, encode, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._plexus.literals import format_literal
-from nervix_ffi._text import truncate
+from nervix_ffi._util.text import truncate
 from nervix_ffi.errors import CommandFailed, InvalidArgumentError
 
 #: The kinds of statements that begin or end a transaction.

@@ -1,4 +1,4 @@
-"""Results of UPLOAD, BACKUP and RESTORE. Timestamps are nanoseconds since the Unix epoch."""
+"""Results of UPLOAD, BACKUP and RESTORE."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import call_with_outputs, read_json
-from nervix_ffi._partial import partial_result
+from nervix_ffi._native.partial import partial_result
+from nervix_ffi._util.times import Timestamp
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -35,8 +36,8 @@ class BackupDomain:
     domain: str
     revision: int
     cut: str
-    engaged_at: int | None
-    released_at: int | None
+    engaged_at: Timestamp | None
+    released_at: Timestamp | None
     buffered_records: int
     buffered_bytes: int
     dropped_records: int
@@ -55,7 +56,7 @@ class Backup:
 
     total_bytes: int
     digest: str
-    captured_at: int
+    captured_at: Timestamp
     retained_until: int
     with_resources: bool
     users: int | None
@@ -114,14 +115,19 @@ class Restore:
     failed: bool
     total_bytes: int
     digest: str
-    captured_at: int
+    captured_at: Timestamp
     users: RestoredUsers | None
     domains: tuple[RestoredDomain, ...]
     steps: tuple[RestoreStep, ...]
 
 
 def _read_details(outcome: CData) -> dict[str, Any]:
-    return read_json(lib.nxx_outcome_archive, outcome) or {}
+    details: dict[str, Any] = read_json(lib.nxx_outcome_archive, outcome) or {}
+    for record in (details, *details.get("domains", ())):
+        for name in ("captured_at", "engaged_at", "released_at"):
+            if record.get(name) is not None:
+                record[name] = Timestamp(record[name])
+    return details
 
 
 def read_upload(outcome: CData) -> Upload | None:

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.times import Duration, Timestamp
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs, read_restoration
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, RestorationCause
 
 if TYPE_CHECKING:
@@ -100,13 +100,13 @@ class ClockGap(ClockEvent):
         cause: Why the restoration failed. This and the following are None for INTERRUPTED, and
             with an official library that does not report them.
         message: The server's explanation.
-        retry_after: Seconds until the next attempt.
+        retry_after: The time until the next attempt.
     """
 
     kind: ClockEventKind | int
     cause: RestorationCause | int | None = None
     message: str | None = None
-    retry_after: float | None = None
+    retry_after: Duration | None = None
 
 
 @dataclass(frozen=True)

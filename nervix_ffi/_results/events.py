@@ -8,19 +8,20 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from nervix_ffi._data import arrow
-from nervix_ffi._data.arrow import Table
+from nervix_ffi._data.arrow import ArrowRows
 from nervix_ffi._data.batch import Batch, read_batch_column
 from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
 from nervix_ffi._data.html import show_rows
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.schema import Schema, read_schema
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, check, read_restoration, require
 from nervix_ffi._native.owner import Owner, borrow
-from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
-from nervix_ffi._text import MAX_TEXT_CHARS, printable_name, printable_text, truncate
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
+from nervix_ffi._util.text import MAX_TEXT_CHARS, printable_name, printable_text, truncate
+from nervix_ffi._util.times import Duration
 from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause
 from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(eq=False, repr=False)
-class Event(RowContainer, Table):
+class Event(RowContainer, ArrowRows):
     """The base class of Rows, Gap and SubscriptionEnded (guide: "Subscriptions").
 
     >>> def lamps(event: nervix_ffi.Event) -> int:
@@ -76,14 +77,14 @@ class Gap(Event):
         message: The explanation from the server or the library, if any.
         count: The number of missing rows, or None if unknown. See ``is_lower_bound``.
         cause: The reason for ROWS_SKIPPED or RESTORATION_FAILED.
-        retry_after: For RESTORATION_FAILED, the seconds until the next attempt.
+        retry_after: For RESTORATION_FAILED, the time until the next attempt.
     """
 
     kind: EventKind | int
     message: str | None = None
     count: int | None = None
     cause: SkipCause | RestorationCause | int | None = None
-    retry_after: float | None = None
+    retry_after: Duration | None = None
     _schema: Schema | None = None
 
     @property

@@ -1,4 +1,4 @@
-"""A domain's models and its dataflow graph."""
+"""Domains, their models and their dataflow graphs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from html import escape
 from typing import NamedTuple
 
-from nervix_ffi._text import printable, printable_name, truncate
+from nervix_ffi._util.text import printable, printable_name, truncate
+from nervix_ffi._util.times import Duration
 from nervix_ffi.errors import InvalidArgumentError, ProtocolError
 
 KINDS = (
@@ -43,6 +44,25 @@ def parse_kind(text: str) -> str:
 def keywords_for(kind: str) -> tuple[str, ...]:
     """Return the keywords for a kind, newest protocol version first."""
     return ("PARAMETRIZER", "BRANCH") if kind == "parametrizer" else (kind.upper(),)
+
+
+@dataclass(frozen=True)
+class Domain:
+    """A domain of the cluster.
+
+    Attributes:
+        name: Its name, in lower case.
+        status: "running", "stopped", "paused", or "stopping" while it drains.
+        start_version: How many times it has been started.
+        period: The period of its clock. None for an unpaced domain.
+        skew: The skew of its clock. None for an unpaced domain.
+    """
+
+    name: str
+    status: str
+    start_version: int
+    period: Duration | None = None
+    skew: Duration | None = None
 
 
 class GraphNode(NamedTuple):

@@ -9,15 +9,14 @@ from dataclasses import dataclass, fields
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TypeAlias
 
-from nervix_ffi._data.arrow import Exported, Table
+from nervix_ffi._data.arrow import ArrowRows, Exported
 from nervix_ffi._data.html import show_outcome
 from nervix_ffi._data.schema import Schema, read_schema
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.lexer import redact, tokenize
 from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, read_json
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._partial import partial_result, reported
+from nervix_ffi._native.partial import partial_result, reported
 from nervix_ffi._results.archives import (
     Backup,
     Restore,
@@ -26,8 +25,10 @@ from nervix_ffi._results.archives import (
     read_restore,
     read_upload,
 )
-from nervix_ffi._results.domain import Domain
-from nervix_ffi._text import ELLIPSIS, one_line, printable, printable_text, truncate
+from nervix_ffi._results.graph import Domain
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.text import ELLIPSIS, one_line, printable, printable_text, truncate
+from nervix_ffi._util.times import Duration
 from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure
 from nervix_ffi.errors import (
     CommandFailed,
@@ -180,7 +181,7 @@ class StatePage:
         continuation: The token for the next page, or an empty string on the last one.
     """
 
-    batches: tuple[Table, ...]
+    batches: tuple[ArrowRows, ...]
     continuation: str
 
 
@@ -440,6 +441,10 @@ def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
 
 def _read_domains(outcome: CData) -> tuple[Domain, ...]:
     domains = read_json(lib.nxx_outcome_domains, outcome) or ()
+    for domain in domains:
+        domain |= {
+            key: Duration(domain[key]) for key in ("period", "skew") if domain[key] is not None
+        }
     return tuple(Domain(**domain) for domain in domains)
 
 
@@ -461,7 +466,7 @@ _UNCERTAIN: dict[int, type[UncertainError]] = {
 }
 
 
-def to_exception(outcome: Outcome) -> Error:
+def command_error(outcome: Outcome) -> Error:
     """Build the exception for a command that did not complete."""
     kind = _UNCERTAIN.get(outcome.disposition)
     if kind is not None:

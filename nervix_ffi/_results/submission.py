@@ -6,11 +6,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._enum import E, enum_or_int
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs
-from nervix_ffi._text import printable_text
+from nervix_ffi._util.enum import E, enum_or_int
+from nervix_ffi._util.text import printable_text
+from nervix_ffi._util.times import Duration
 from nervix_ffi.enums import (
+    AckWindow,
     BatchDefect,
     ProcessingFailure,
     SubmissionRefusal,
@@ -21,6 +23,42 @@ from nervix_ffi.errors import BatchFailed, NotAdmitted, OutcomeUnknown, Processi
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
+
+
+@dataclass(frozen=True)
+class Grant:
+    """The credit and batch limits of a producer or consumer (guide: "Producers").
+
+    Attributes:
+        batches: The most batches in flight.
+        bytes: The most bytes of Arrow IPC in flight.
+        max_batch_rows: The most rows in one batch.
+        max_batch_bytes: The most bytes of Arrow IPC in one batch.
+    """
+
+    batches: int
+    bytes: int
+    max_batch_rows: int
+    max_batch_bytes: int
+
+
+@dataclass(frozen=True)
+class AckPolicy:
+    """The acknowledgement settings of an ingestor or emitter.
+
+    Attributes:
+        window: Whether batches are acknowledged sequentially or in parallel.
+        outstanding: The most unacknowledged batches; 1 for SEQUENTIAL.
+        ack_timeout: How long the server waits for an acknowledgement.
+        retry_backoff: The delay before the first retry.
+        retry_max_backoff: The longest delay between retries.
+    """
+
+    window: AckWindow | int
+    outstanding: int
+    ack_timeout: Duration
+    retry_backoff: Duration
+    retry_max_backoff: Duration
 
 
 @dataclass(frozen=True)
@@ -123,7 +161,7 @@ _FAILURES: dict[int, type[BatchFailed]] = {
 }
 
 
-def to_exception(
+def batch_error(
     outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1
 ) -> BatchFailed:
     """Build the exception for ``count`` failed batches from the outcome of the first."""

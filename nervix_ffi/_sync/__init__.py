@@ -1,1 +1,1 @@
-"""The blocking API, generated from ``nervix_ffi.aio``. Do not edit."""
+"""The blocking API. Most modules are generated from ``nervix_ffi.aio``, and say so."""

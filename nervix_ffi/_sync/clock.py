@@ -8,13 +8,12 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.times import Duration, Timestamp
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.wait import wait
 from nervix_ffi._results.clock_events import (
     TICK,
     ClockEvent,
@@ -23,9 +22,10 @@ from nervix_ffi._results.clock_events import (
     read_clock_event,
     read_pacing,
 )
-from nervix_ffi._runtime.wait import wait
 from nervix_ffi._sync.stream import Source, Stream, bind_wait
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.text import printable_name
+from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
 

@@ -10,24 +10,24 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast
 
-from nervix_ffi._callbacks import CallbackKindError
-from nervix_ffi._data.arrow import Table
+from nervix_ffi._data.arrow import ArrowRows
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
-from nervix_ffi._data.times import Timestamp
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
-from nervix_ffi._runtime.attempts import FAILED_ATTEMPTS
-from nervix_ffi._runtime.concurrency import call_handler, check_callback
-from nervix_ffi._runtime.wait import wait
+from nervix_ffi._native.wait import wait
+from nervix_ffi._sync.concurrency import call_handler, check_callback
 from nervix_ffi._sync.endpoint import Endpoint
 from nervix_ffi._sync.stream import CallIterator, Source, Stream
+from nervix_ffi._util.attempts import FAILED_ATTEMPTS
+from nervix_ffi._util.callbacks import CallbackKindError
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
+from nervix_ffi._util.times import Timestamp
 from nervix_ffi.enums import EndpointState, Settlement
 from nervix_ffi.errors import (
     CancelledError,
@@ -306,7 +306,7 @@ def _read_metadata(pointer: CData) -> _Metadata:
     return _Metadata(identity, reference, relay, fingerprint[0] if fingerprint else None, now)
 
 
-class Delivery(Table, RowContainer):
+class Delivery(ArrowRows, RowContainer):
     """One attempt to deliver a batch. Settle it with ``ack``, ``retry`` or ``reject`` (B-15).
 
     >>> consumer = session.open_consumer("ledger")
@@ -559,7 +559,7 @@ class Delivery(Table, RowContainer):
         return self.settlement
 
     def _explain_stale(self) -> str:
-        seconds = self.consumer.policy.ack_timeout_ns / 1e9
+        seconds = self.consumer.policy.ack_timeout / 1e9
         cause = f"The emitter's ACK TIMEOUT of {seconds:g} s has probably expired"
         credit = self.consumer.grant.batches
         if credit == 1:

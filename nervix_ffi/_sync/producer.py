@@ -3,47 +3,34 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.batch import Batch, BatchData, IpcData, is_ipc, to_batch
-from nervix_ffi._enum import enum_or_int
-from nervix_ffi._files.batches import collect_errors, count_rows, is_single_pass, iter_batches
-from nervix_ffi._files.options import ReadOptions
+from nervix_ffi._native import shutdown
 from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.log import logger
-from nervix_ffi._pickling import Uncopyable
-from nervix_ffi._results.load import LoadRecord, LoadResult, LoadSource, Resend
-from nervix_ffi._results.submission import SubmissionOutcome, read_submission, to_exception
-from nervix_ffi._results.writer import FailedRows
-from nervix_ffi._runtime import shutdown
-from nervix_ffi._runtime.concurrency import (
-    BatchReader,
-    call_back,
-    check_callback,
+from nervix_ffi._native.wait import wait
+from nervix_ffi._results.ledger import Ledger, read_failures
+from nervix_ffi._results.submission import SubmissionOutcome, batch_error, read_submission
+from nervix_ffi._sync.concurrency import (
     convert,
-    to_thread,
 )
-from nervix_ffi._runtime.ledger import Ledger, read_failures
-from nervix_ffi._runtime.reporter import Flush, take_failures
-from nervix_ffi._runtime.wait import wait
 from nervix_ffi._sync.endpoint import Endpoint
-from nervix_ffi._sync.in_flight import InFlight
-from nervix_ffi._sync.writer import Writer
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.pickling import Uncopyable
+from nervix_ffi._util.text import printable_name
+from nervix_ffi._writer.sync import Writer
+from nervix_ffi._writer.sync_reporter import Flush, take_failures
 from nervix_ffi.enums import Admission, EndpointState
 from nervix_ffi.errors import (
     BatchFailed,
     ClosedError,
-    DataError,
     Error,
-    InvalidArgumentError,
     ReopenRequiredError,
 )
 
@@ -51,9 +38,9 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from nervix_ffi._ffi import CData
-
-#: The shortest time between two warnings that a load continues after failures.
-LOAD_WARNING_INTERVAL_S = 10.0
+    from nervix_ffi._load.options import ReadOptions
+    from nervix_ffi._load.result import LoadResult, LoadSource, Resend
+    from nervix_ffi._writer.results import FailedRows
 
 
 class Producer(Endpoint):
@@ -256,57 +243,22 @@ class Producer(Endpoint):
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        deadline = Deadline(timeout, cancel)
-        record = LoadRecord(skip, resume, resend)
-        batches: InFlight[range] = InFlight(self)
-        reader = self._open_source(source, record, cast, options)
-        warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
-        has_new_failures = False
+        from nervix_ffi._load.sync import load
 
-        def collect(*, wait: bool) -> None:
-            nonlocal warn_at, has_new_failures
-            if wait:
-                finished = [batches.next(timeout=deadline.remaining(), cancel=cancel)]
-            else:
-                finished = batches.poll()
-            record.resolve(finished)
-            if finished and progress is not None:
-                call_back(progress, record.done, total)
-            has_new_failures |= not all(outcome.completed for _, outcome in finished)
-            if has_new_failures and time.monotonic() >= warn_at:
-                warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
-                has_new_failures = False
-                logger.warning("%r: the load continues after failures: %s", self, batches.counts)
-
-        try:
-            if is_single_pass(source):
-                record.source.add_iterator(source)
-            total = _progress_total(progress, source, options)
-            while (item := reader.read(deadline)) is not None:
-                first, batch = item
-                rows = range(first, first + len(batch))
-                before = len(batches)
-                try:
-                    record.add(rows)
-                    batches.submit(batch, rows, timeout=deadline.remaining(), cancel=cancel)
-                except BaseException:
-                    if len(batches) == before:
-                        record.remove(rows)
-                    raise
-                collect(wait=ordered)
-            while batches:
-                collect(wait=True)
-            batches.close()
-            record.check_end()
-            result = record.result(reader.position)
-            if not (check and (failures := record.failures())):
-                return result
-            failure = to_exception(failures[0], count=len(failures))
-            failure.load_result = result
-        except BaseException as error:
-            self._interrupt_load(error, record, batches, reader, deadline)
-            raise
-        raise failure
+        return load(
+            self,
+            source,
+            skip,
+            resume,
+            resend,
+            ordered,
+            cast,
+            check,
+            progress,
+            timeout,
+            cancel,
+            options,
+        )
 
     def validate(
         self,
@@ -343,63 +295,9 @@ class Producer(Endpoint):
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
         """
-        deadline, rows = Deadline(timeout, cancel), 0
-        record = LoadRecord(skip, None, ())
-        total = _progress_total(progress, source, options)
-        with collect_errors() as errors:
-            reader = self._open_source(source, record, cast, options, errors)
-            try:
-                while (item := reader.read(deadline)) is not None:
-                    rows += len(item[1])
-                    if progress is not None:
-                        call_back(progress, skip + rows, total)
-            finally:
-                reader.close()
-        record.check_end()
-        return rows
+        from nervix_ffi._load.sync import validate
 
-    def _interrupt_load(
-        self,
-        error: BaseException,
-        record: LoadRecord,
-        batches: InFlight[range],
-        reader: BatchReader,
-        deadline: Deadline,
-    ) -> None:
-        """Stop reading, wait briefly for the batches in flight, and give the error the result."""
-        seconds = shutdown.EXIT_FLUSH_TIMEOUT_S
-        if isinstance(error, InvalidArgumentError):
-            # The caller will fix the value and resume, which needs every outcome.
-            seconds = max(seconds, min(self.policy.ack_timeout_ns / 1e9, deadline.remaining()))
-        cancel = None if deadline.expired else deadline.cancel
-        raised = [error]
-        try:
-            reader.close()
-            with suppress(Error):
-                record.resolve(batches.close(seconds, cancel=cancel))
-        except BaseException as interruption:
-            raised.append(interruption)
-            record.resolve(batches.close(0))
-            raise
-        finally:
-            result = record.result(reader.position, interrupted=True)
-            while raised:
-                # Bypasses __setattr__, because the source may raise a frozen dataclass.
-                BaseException.__setattr__(raised.pop(), "load_result", result)
-            if result.ranges:
-                logger.warning("%r: the load was interrupted: %s", self, result)
-
-    def _open_source(
-        self,
-        source: object,
-        record: LoadRecord,
-        cast: bool,
-        options: ReadOptions,
-        errors: list[DataError] | None = None,
-    ) -> BatchReader:
-        split = partial(iter_batches, schema=self.schema, grant=self.grant, options=options)
-        split = partial(split, cast=cast, skip=record.skip, seen=record.source, errors=errors)
-        return BatchReader(source, split)
+        return validate(self, source, skip, cast, progress, timeout, cancel, options)
 
     def batch(self, data: BatchData, *, cast: bool = False) -> Batch:
         """Convert data to a batch of the ingestor's fields, without sending it.
@@ -585,19 +483,10 @@ class Producer(Endpoint):
         count += written_batches
         outcomes += [rows.outcome for rows in failed_rows]
         if first := next(iter(outcomes), None):
-            error = to_exception(first, submissions, count)
+            error = batch_error(first, submissions, count)
             error.failed_rows = failed_rows
             call_atomically(lib.nxx_flush_acknowledge, flush)
             raise error
-
-
-def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:
-    """Check the progress callback, if there is one, and count the source's rows for it."""
-    if progress is None:
-        return None
-    check_callback(progress, "progress")
-    total: int | None = to_thread(count_rows, source, options)
-    return total
 
 
 class Submission(Uncopyable):
@@ -671,7 +560,7 @@ class Submission(Uncopyable):
             while (outcome := self.outcome) is None:
                 self.producer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
             if not outcome.completed:
-                failure = to_exception(outcome)
+                failure = batch_error(outcome)
                 # Last, so that the producer still reports the batch if Ctrl-C comes first.
                 call_atomically(lib.nxx_submission_dismiss, self._pointer)
                 if check:

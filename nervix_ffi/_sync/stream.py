@@ -12,8 +12,8 @@ from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.owner import Owner, Release
-from nervix_ffi._pickling import Uncopyable
-from nervix_ffi._runtime.wait import wait
+from nervix_ffi._native.wait import wait
+from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.errors import ClosedError
 
 if TYPE_CHECKING:

@@ -28,9 +28,9 @@ from nervix_ffi._results.events import (
     SubscriptionEnded,
     read_event,
 )
-from nervix_ffi._runtime.concurrency import to_thread
+from nervix_ffi._sync.concurrency import to_thread
 from nervix_ffi._sync.stream import Stream, bind_wait
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.text import printable_name
 from nervix_ffi.errors import (
     ClosedError,
     DeadlineError,

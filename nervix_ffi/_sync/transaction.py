@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken
 from nervix_ffi._native.library import lib
-from nervix_ffi._pickling import Uncopyable
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome, PreviewId, TransactionStatus
+from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.enums import TransactionBinding
 from nervix_ffi.errors import Error, InvalidArgumentError
 

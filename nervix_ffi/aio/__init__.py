@@ -9,16 +9,17 @@ Import events, outcomes and exceptions from ``nervix_ffi``. Cancelling a task en
 losing data.
 """
 
+from nervix_ffi._plan.aio import Plan
+from nervix_ffi._util import publish as _publish
+from nervix_ffi._writer.aio import Receipt, Writer
 from nervix_ffi.aio._clock import Clock, ClockReading
 from nervix_ffi.aio._consumer import Consumer, Delivery
 from nervix_ffi.aio._execution import Execution
 from nervix_ffi.aio._in_flight import InFlight
 from nervix_ffi.aio._producer import Producer, Submission
-from nervix_ffi.aio._script import Plan
 from nervix_ffi.aio._session import Session, connect
 from nervix_ffi.aio._subscription import Subscription
 from nervix_ffi.aio._transaction import Transaction
-from nervix_ffi.aio._writer import Receipt, Writer
 
 __all__ = [
     "Clock",
@@ -37,3 +38,5 @@ __all__ = [
     "Writer",
     "connect",
 ]
+
+_publish(globals())

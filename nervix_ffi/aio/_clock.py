@@ -7,8 +7,6 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.times import Duration, Timestamp
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
@@ -22,7 +20,9 @@ from nervix_ffi._results.clock_events import (
     read_clock_event,
     read_pacing,
 )
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.text import printable_name
+from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.aio._stream import Source, Stream, bind_wait
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import ClockState

@@ -7,15 +7,16 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
-from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._pickling import Uncopyable
-from nervix_ffi._results.contract import AckPolicy, Grant
-from nervix_ffi._text import printable_name
+from nervix_ffi._results.submission import AckPolicy, Grant
+from nervix_ffi._util.enum import enum_or_int
+from nervix_ffi._util.pickling import Uncopyable
+from nervix_ffi._util.text import printable_name
+from nervix_ffi._util.times import Duration
 from nervix_ffi.aio._wait import pause, wait
 from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason
 from nervix_ffi.errors import ClosedError, DeadlineError, RejectedError, ReopenRequiredError
@@ -87,12 +88,12 @@ class Endpoint(Uncopyable):
         grant = call_with_outputs(
             self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t"
         )
-        window, *numbers = call_with_outputs(
+        window, outstanding, *spans = call_with_outputs(
             self._function("policy"),
             pointer,
             out="nx_ack_window uint64_t uint64_t uint64_t uint64_t",
         )
-        policy = AckPolicy(enum_or_int(AckWindow, window), *numbers)
+        policy = AckPolicy(enum_or_int(AckWindow, window), outstanding, *map(Duration, spans))
         return _Contract(generation, Grant(*grant), policy)
 
     @classmethod

@@ -14,9 +14,9 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._pickling import Uncopyable
-from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, read_outcome, to_exception
-from nervix_ffi._runtime.concurrency import call_back, check_callback
+from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, command_error, read_outcome
+from nervix_ffi._util.callbacks import call_back, check_callback
+from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.aio._wait import wait
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ class Execution(Uncopyable):
             if debug:
                 logger.debug("command %s: %s", self.reference, outcome.disposition)
             if check and not outcome.completed:
-                raise to_exception(outcome)
+                raise command_error(outcome)
             return outcome
         except BaseException as error:
             # Ctrl-C and task cancellation must keep their types, yet the command needs recovery.

@@ -7,14 +7,14 @@ from itertools import compress, count, repeat
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
+from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs, check
-from nervix_ffi._pickling import Uncopyable
+from nervix_ffi._results.ledger import Group
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission
-from nervix_ffi._runtime import shutdown
-from nervix_ffi._runtime.ledger import Group
+from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 
 if TYPE_CHECKING:

@@ -23,7 +23,9 @@ from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._pickling import Uncopyable
+from nervix_ffi._native.prepare_options import prepare_options
+from nervix_ffi._native.settings import Settings, read_settings
+from nervix_ffi._plan.aio import Plan, run_statements
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
     Statement,
@@ -38,24 +40,20 @@ from nervix_ffi._plexus.statements import (
 )
 from nervix_ffi._results.clock_events import ClockEvent, read_clock_event
 from nervix_ffi._results.completion import Suggestions, read_suggestions
-from nervix_ffi._results.connection import ConnectionState
-from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, SchemaCache, read_event
-from nervix_ffi._results.graph import Graph, parse_kind, read_graph, suggest_names
+from nervix_ffi._results.graph import Domain, Graph, parse_kind, read_graph, suggest_names
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, quote_filter
-from nervix_ffi._runtime.prepare_options import prepare_options
-from nervix_ffi._runtime.settings import Settings, read_settings
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.pickling import Uncopyable
+from nervix_ffi._util.text import printable_name
 from nervix_ffi.aio._clock import Clock, ClockReading, read_clock
 from nervix_ffi.aio._consumer import Consumer
 from nervix_ffi.aio._execution import Execution
 from nervix_ffi.aio._producer import Producer
-from nervix_ffi.aio._script import Plan, run_statements
 from nervix_ffi.aio._stream import Source
 from nervix_ffi.aio._subscription import Subscription
 from nervix_ffi.aio._transaction import Transaction
 from nervix_ffi.aio._wait import follow_log, opens, pause, wait
-from nervix_ffi.enums import OpenRefusal
+from nervix_ffi.enums import ConnectionState, OpenRefusal
 from nervix_ffi.errors import (
     ClosedError,
     CommandFailed,

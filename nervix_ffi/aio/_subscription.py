@@ -28,7 +28,7 @@ from nervix_ffi._results.events import (
     SubscriptionEnded,
     read_event,
 )
-from nervix_ffi._text import printable_name
+from nervix_ffi._util.text import printable_name
 from nervix_ffi.aio._concurrency import to_thread
 from nervix_ffi.aio._stream import Stream, bind_wait
 from nervix_ffi.errors import (

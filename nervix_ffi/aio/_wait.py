@@ -17,8 +17,8 @@ from weakref import WeakKeyDictionary, finalize, ref
 from nervix_ffi._native.call import Call, Pause, Wait
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.marshal import require
+from nervix_ffi._native.wait import MAX_IDLE_CALLS
 from nervix_ffi._native.waker import Waiters, Waker
-from nervix_ffi._runtime.wait import MAX_IDLE_CALLS
 from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
@@ -114,7 +114,7 @@ async def wait(
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
-    """Await a call: see ``nervix_ffi._runtime.wait.wait``. Cancelling the task cancels the call."""
+    """Await a call: see ``nervix_ffi._native.wait.wait``. Cancelling the task cancels the call."""
     dispatcher = _running_dispatcher()
     idle_calls = dispatcher.idle_calls
     call = idle_calls.pop() if idle_calls else Call(dispatcher.waker, next(dispatcher.keys))
@@ -142,7 +142,7 @@ async def pause(
     until: Callable[[], object] | None = None,
     waiters: Waiters | None = None,
 ) -> None:
-    """Wait outside the library: see ``nervix_ffi._runtime.wait.pause``."""
+    """Wait outside the library: see ``nervix_ffi._native.wait.pause``."""
     dispatcher = _running_dispatcher()
     state = Pause(dispatcher.waker, next(dispatcher.keys))
     try:

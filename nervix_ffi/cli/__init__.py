@@ -9,7 +9,7 @@ import io
 import sys
 from importlib.util import find_spec
 
-from nervix_ffi._platform import use_utf8_pipes
+from nervix_ffi._util.platform import use_utf8_pipes
 
 
 def main() -> None:

@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from nervix_ffi import errors
-from nervix_ffi._platform import is_broken_pipe
+from nervix_ffi._util.platform import is_broken_pipe
 from nervix_ffi.cli._common import (
     FAILED,
     INTERRUPTED,

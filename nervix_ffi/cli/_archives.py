@@ -16,7 +16,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeE
 
 from nervix_ffi._native.lexer import identifier
 from nervix_ffi._native.library import library
-from nervix_ffi._partial import reported
+from nervix_ffi._native.partial import reported
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi.cli._common import as_json, open_session, with_connection, with_reference

@@ -11,7 +11,7 @@ import click
 
 from nervix_ffi import errors
 from nervix_ffi._native.library import has_extension
-from nervix_ffi._runtime.settings import DEFAULT_USER, read_settings
+from nervix_ffi._native.settings import DEFAULT_USER, read_settings
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.enums import SubmissionResult
 

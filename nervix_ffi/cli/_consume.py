@@ -14,10 +14,10 @@ import click
 from rich.text import Text
 
 from nervix_ffi import Delivery
-from nervix_ffi._files.options import FORMATS, TEXT_FORMATS
-from nervix_ffi._files.writers import Writer
-from nervix_ffi._platform import sync_directory
+from nervix_ffi._load.options import FORMATS, TEXT_FORMATS
+from nervix_ffi._util.platform import sync_directory
 from nervix_ffi.cli._common import as_json, open_session, with_connection
+from nervix_ffi.cli._file_writer import FileWriter
 from nervix_ffi.cli._output import err, out, print_json, print_status
 
 #: The number of recent files that a redelivery can replace.
@@ -40,7 +40,7 @@ class _Folder:
         path = self._choose_path(delivery.identity.hex())
         part = path.with_name(f".part-{os.getpid()}-{path.name}")
         try:
-            with Writer(part, self._format, delivery.schema) as writer:
+            with FileWriter(part, self._format, delivery.schema) as writer:
                 writer.add(delivery)
             with part.open("rb+") as file:
                 os.fsync(file.fileno())
@@ -119,7 +119,7 @@ def consume(
         session.open_consumer(
             emitter, fields, credit_batches=credit_batches, credit_bytes=credit_bytes
         ) as consumer,
-        Writer(None, file_format, consumer.schema) if to_stdout else nullcontext() as stdout,
+        FileWriter(None, file_format, consumer.schema) if to_stdout else nullcontext() as stdout,
     ):
         if stdout is None:
             folder.mkdir(parents=True, exist_ok=True)

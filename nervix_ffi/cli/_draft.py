@@ -9,9 +9,9 @@ from pathlib import PurePath
 import click
 
 from nervix_ffi._data.convert import field_name
-from nervix_ffi._files.draft import draft_schema
-from nervix_ffi._files.options import ReadOptions
-from nervix_ffi._files.paths import COMPRESSIONS
+from nervix_ffi._load.options import ReadOptions
+from nervix_ffi._load.paths import COMPRESSIONS
+from nervix_ffi.cli._inference import draft_schema
 from nervix_ffi.cli._output import print_status
 from nervix_ffi.cli._read_options import with_read_options
 

@@ -10,7 +10,7 @@ from rich.text import Text
 from rich.tree import Tree
 
 from nervix_ffi._results.graph import Graph, GraphNode
-from nervix_ffi._text import printable
+from nervix_ffi._util.text import printable
 from nervix_ffi.cli._common import as_json, open_session, with_connection
 from nervix_ffi.cli._output import out, print_json
 

@@ -13,8 +13,8 @@ from rich.progress import BarColumn, Progress, ProgressColumn, Task, TextColumn
 from rich.text import Text
 
 from nervix_ffi import DataError, LoadResult, ReadOptions
-from nervix_ffi._files.paths import find_files
-from nervix_ffi._text import printable
+from nervix_ffi._load.paths import find_files
+from nervix_ffi._util.text import printable
 from nervix_ffi.cli._common import FAILED, UNKNOWN, as_json, open_session, with_connection
 from nervix_ffi.cli._output import err, out, pluralize, print_json, print_status
 from nervix_ffi.cli._read_options import with_read_options

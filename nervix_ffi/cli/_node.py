@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import click
 
-from nervix_ffi._files.paths import detect_format
+from nervix_ffi._load.paths import detect_format
 from nervix_ffi.cli._common import FAILED, as_json, fail
 from nervix_ffi.cli._draft import draft_graph
 from nervix_ffi.cli._output import out, print_json, print_status, safe_text

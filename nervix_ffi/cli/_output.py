@@ -18,7 +18,7 @@ from rich.text import Text
 from nervix_ffi import Gap, Timestamp
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._results.outcome import Outcome
-from nervix_ffi._text import escape_controls, printable
+from nervix_ffi._util.text import escape_controls, printable
 
 
 class _Console(Console):

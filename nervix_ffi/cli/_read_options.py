@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from nervix_ffi._files.options import FORMATS, UNITS, ReadOptions, to_core_options
+from nervix_ffi._load.options import FORMATS, UNITS, ReadOptions, to_core_options
 from nervix_ffi.errors import InvalidArgumentError
 
 Command = Callable[..., Any]

@@ -18,7 +18,7 @@ from nervix_ffi._plexus.statements import split
 from nervix_ffi._results.outcome import PreviewId
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.session import Session
-from nervix_ffi._text import escape_controls
+from nervix_ffi._util.text import escape_controls
 from nervix_ffi.cli._common import is_uncertain
 from nervix_ffi.cli._output import print_status
 from nervix_ffi.errors import ReferenceExpired

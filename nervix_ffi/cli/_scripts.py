@@ -13,8 +13,8 @@ import click
 from nervix_ffi import InvalidArgumentError, Outcome, Plan
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.lexer import redact
+from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import Statement, find_unfinished_begin, split_script
-from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import (
     out,

@@ -22,9 +22,9 @@ from rich.text import Text
 from nervix_ffi import CommandFailed, Error, Execution, InvalidArgumentError, Outcome, Session
 from nervix_ffi._native.lexer import identifier, redact, tokenize
 from nervix_ffi._native.marshal import require
+from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import split_script
 from nervix_ffi._results.graph import Graph, keywords_for
-from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
 from nervix_ffi.cli._output import make_table, out, print_status, show_outcome

@@ -16,14 +16,14 @@ from rich.text import Text
 
 from nervix_ffi import DeadlineError, Event, Gap, Rows, Schema, Subscription, SubscriptionEnded
 from nervix_ffi._data.convert import format_rows
-from nervix_ffi._files.options import FORMATS
-from nervix_ffi._files.paths import detect_format
-from nervix_ffi._text import printable
+from nervix_ffi._load.options import FORMATS
+from nervix_ffi._load.paths import detect_format
+from nervix_ffi._util.text import printable
 from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import err, make_table, out, pluralize
 
 if TYPE_CHECKING:
-    from nervix_ffi._files.writers import Writer
+    from nervix_ffi.cli._file_writer import FileWriter
 
 FLUSH_INTERVAL_S = 0.1
 #: How long a stopped recording may take to write the rows that it has already received.
@@ -141,7 +141,7 @@ def _events(subscription: Subscription, stop: _StopSignals | None) -> Iterator[E
 
 def follow(
     subscription: Subscription,
-    sink: Screen | Writer,
+    sink: Screen | FileWriter,
     count: int | None = None,
     *,
     show_count: bool = True,
@@ -240,12 +240,12 @@ def watch(
                 if count is not None:
                     raise
             return
-        from nervix_ffi._files.writers import Writer  # Imports pyarrow, which is slow.
+        from nervix_ffi.cli._file_writer import FileWriter  # Imports pyarrow, which is slow.
 
         with _StopSignals() as stop, subscribe() as rows:
             stop.forceable = path is None or (Path(path).exists() and not Path(path).is_file())
             _warn_about_redaction(rows.schema)
-            with Writer(path, file_format, rows.schema, redacted=True) as writer:
+            with FileWriter(path, file_format, rows.schema, redacted=True) as writer:
                 missing = follow(rows, writer, count, show_count=path is not None, stop=stop)
     if missing is not None:
         lacks = f"lacks at least {pluralize(missing, 'row')}" if missing else "may lack rows"

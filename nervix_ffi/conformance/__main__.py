@@ -28,7 +28,7 @@ from contextlib import closing
 
 from nervix_ffi import Error
 from nervix_ffi._util import escape_controls, relaunch_with_library, use_utf8_pipes
-from nervix_ffi.conformance._checks import ProbeFailed, Settings
+from nervix_ffi.conformance._checks import ProbeFailed, ProbeSettings
 from nervix_ffi.conformance._scenarios import PROBES, SCENARIOS, run_scenario
 from nervix_ffi.testing import LoopbackError
 
@@ -65,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.node:
             report = run_scenario(options.probe, options.protocol or "nxel")
         else:
-            report = PROBES[options.probe](Settings.from_environment(os.environ))
+            report = PROBES[options.probe](ProbeSettings.from_environment(os.environ))
         with closing(report):
             for line in report:
                 print(escape_controls(line), flush=True)

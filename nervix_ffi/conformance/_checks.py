@@ -1,4 +1,4 @@
-"""Settings and assertions shared by the probes."""
+"""ProbeSettings and assertions shared by the probes."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import TypeAlias, TypeVar
 import nervix_ffi
 
 #: The limit for any wait that is expected to succeed.
-TIMEOUT_SECONDS = 60.0
+TIMEOUT_S = 60.0
 #: The length of a wait that is expected to be cancelled or to expire.
-SHORT_WAIT_SECONDS = 0.05
+SHORT_WAIT_S = 0.05
 
 ENVIRONMENT_PREFIX = "NERVIX_PROBE_"
 
@@ -25,11 +25,11 @@ class ProbeFailed(Exception):
     """A conformance check failed."""
 
 
-class Settings(dict[str, str]):
+class ProbeSettings(dict[str, str]):
     """The ``NERVIX_PROBE_*`` variables, without their prefix."""
 
     @classmethod
-    def from_environment(cls, environment: Mapping[str, str]) -> Settings:
+    def from_environment(cls, environment: Mapping[str, str]) -> ProbeSettings:
         return cls(
             (name.removeprefix(ENVIRONMENT_PREFIX), value)
             for name, value in environment.items()
@@ -45,7 +45,7 @@ class Settings(dict[str, str]):
             domain=self["DOMAIN"],
             username=self["USERNAME"],
             password=self["PASSWORD"],
-            timeout=TIMEOUT_SECONDS,
+            timeout=TIMEOUT_S,
         )
 
 
@@ -66,12 +66,12 @@ def expect_error(kind: type[E], call: Callable[..., object], *args: object, **kw
 def expect_cancelled(wait: Callable[..., object]) -> None:
     """Check that another thread can cancel a blocked call."""
     token = nervix_ffi.CancelToken()
-    timer = threading.Timer(SHORT_WAIT_SECONDS, token.trigger)
+    timer = threading.Timer(SHORT_WAIT_S, token.trigger)
     timer.start()
-    expect_error(nervix_ffi.CancelledError, wait, timeout=TIMEOUT_SECONDS, cancel=token)
+    expect_error(nervix_ffi.CancelledError, wait, timeout=TIMEOUT_S, cancel=token)
     timer.join()
 
 
 def expect_deadline(wait: Callable[..., object], *args: object) -> None:
     """Check that a blocked call times out."""
-    expect_error(nervix_ffi.DeadlineError, wait, *args, timeout=SHORT_WAIT_SECONDS)
+    expect_error(nervix_ffi.DeadlineError, wait, *args, timeout=SHORT_WAIT_S)

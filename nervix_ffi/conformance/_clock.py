@@ -4,23 +4,24 @@ from __future__ import annotations
 
 import struct
 
-from nervix_ffi import CancelToken, ClockChanged, ClockGap, ClockReading, ClockTick, Pacing, Session
+from nervix_ffi import CancelToken, ClockChanged, ClockGap, ClockReading, ClockTick, Session
 from nervix_ffi.conformance._checks import (
-    TIMEOUT_SECONDS,
+    TIMEOUT_S,
     ProbeFailed,
+    ProbeSettings,
     Report,
-    Settings,
     check,
     expect_cancelled,
     expect_deadline,
 )
+from nervix_ffi.records import Pacing
 
 
-def probe_clock(settings: Settings) -> Report:
+def probe_clock(settings: ProbeSettings) -> Report:
     with settings.connect() as session:
         expect_cancelled(session.next_clock_event)
         expect_deadline(session.next_clock_event)
-        session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_SECONDS)
+        session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
         yield "ATTACHED completed"
         clock = session.domain_clock()
         if clock is None or clock.pacing is None:
@@ -33,7 +34,7 @@ def probe_clock(settings: Settings) -> Report:
         yield _next_interruption(session)
         yield _next_state(session)
         yield _next_tick(session)
-        session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_SECONDS)
+        session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
         check(session.domain_clock() is None, "a detached clock can still be read")
         yield "DETACHED completed"
     yield "CHECKS ok"
@@ -72,7 +73,7 @@ def _report_projection(clock: ClockReading, pacing: Pacing) -> str:
 
 def _next_state(session: Session) -> str:
     """Report the next paced state, skipping the ticks of the previous one."""
-    deadline = CancelToken(TIMEOUT_SECONDS)  # Ticks would renew a timeout for ever.
+    deadline = CancelToken(TIMEOUT_S)  # Ticks would renew a timeout for ever.
     while True:
         event = session.next_clock_event(cancel=deadline)
         if isinstance(event, ClockChanged) and event.pacing is not None:
@@ -85,7 +86,7 @@ def _next_state(session: Session) -> str:
 
 def _next_tick(session: Session) -> str:
     """Report the next tick after checking it against the current clock."""
-    tick = session.next_clock_event(timeout=TIMEOUT_SECONDS)
+    tick = session.next_clock_event(timeout=TIMEOUT_S)
     if not isinstance(tick, ClockTick):
         raise ProbeFailed(f"expected a tick, got {tick!r}")
     clock = session.domain_clock(tick.domain)
@@ -100,7 +101,7 @@ def _next_tick(session: Session) -> str:
 
 
 def _next_interruption(session: Session) -> str:
-    deadline = CancelToken(TIMEOUT_SECONDS)  # Ticks would renew a timeout for ever.
+    deadline = CancelToken(TIMEOUT_S)  # Ticks would renew a timeout for ever.
     while True:
         event = session.next_clock_event(cancel=deadline)
         if isinstance(event, ClockGap):

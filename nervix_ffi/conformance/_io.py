@@ -21,9 +21,9 @@ from nervix_ffi import (
     Timestamp,
 )
 from nervix_ffi.conformance._checks import (
-    TIMEOUT_SECONDS,
+    TIMEOUT_S,
+    ProbeSettings,
     Report,
-    Settings,
     check,
     expect_cancelled,
     expect_deadline,
@@ -40,9 +40,9 @@ OUTPUT_FIELDS = f"{INPUT_FIELDS}, echo U32"
 CREDIT_BYTES = 1024 * 1024
 
 
-def probe_io(settings: Settings) -> Report:
+def probe_io(settings: ProbeSettings) -> Report:
     ingestor, emitter = settings["INGESTOR"], settings["EMITTER"]
-    limits: dict[str, Any] = {"credit_bytes": CREDIT_BYTES, "timeout": TIMEOUT_SECONDS}
+    limits: dict[str, Any] = {"credit_bytes": CREDIT_BYTES, "timeout": TIMEOUT_S}
     with settings.connect() as session:
         for kind, call, name, fields in (
             ("producer", session.open_producer, ingestor, INPUT_FIELDS),
@@ -77,8 +77,8 @@ def probe_io(settings: Settings) -> Report:
             f"STATE producer={format_enum(producer.state)} extra={format_enum(extra.state)} "
             f"consumer={format_enum(consumer.state)}"
         )
-        producer.close(timeout=TIMEOUT_SECONDS)
-        consumer.close(timeout=TIMEOUT_SECONDS)
+        producer.close(timeout=TIMEOUT_S)
+        consumer.close(timeout=TIMEOUT_S)
         yield "CLOSED completed"
     gc.collect()
     yield "CHECKS ok"
@@ -93,10 +93,10 @@ class _Endpoints:
     consumer: Consumer
 
     def submit(self, *rows: dict[str, Any]) -> Submission:
-        return self.producer.submit(list(rows), timeout=TIMEOUT_SECONDS)
+        return self.producer.submit(list(rows), timeout=TIMEOUT_S)
 
     def next(self) -> Delivery:
-        return self.consumer.next(timeout=TIMEOUT_SECONDS)
+        return self.consumer.next(timeout=TIMEOUT_S)
 
     def report_contracts(self) -> Report:
         consumer, producer = self.consumer, self.producer
@@ -116,9 +116,9 @@ class _Endpoints:
 
     def report_wrong_schema(self) -> Report:
         batch = Batch.from_data(self.consumer.schema, [_plain_row(9) | {"echo": 9}])
-        expect_error(InvalidArgumentError, self.producer.submit, batch, timeout=TIMEOUT_SECONDS)
+        expect_error(InvalidArgumentError, self.producer.submit, batch, timeout=TIMEOUT_S)
         yield "SUBMIT invalid argument"
-        yield _report_outcome(self.producer.submit(batch.ipc, timeout=TIMEOUT_SECONDS))
+        yield _report_outcome(self.producer.submit(batch.ipc, timeout=TIMEOUT_S))
 
     def report_retry(self) -> Report:
         submission = self.submit(*_extreme_rows())
@@ -134,7 +134,7 @@ class _Endpoints:
         batch = delivery.batch()
         for row in format_rows(batch.column(name) for name in batch.schema.names):
             yield f"ROW {row}"
-        yield f"RETRY {format_enum(delivery.retry(timeout=TIMEOUT_SECONDS, check=False))}"
+        yield f"RETRY {format_enum(delivery.retry(timeout=TIMEOUT_S, check=False))}"
         redelivery = self.next()
         check(redelivery.identity == delivery.identity, "a retry changed the identity")
         check(redelivery.reference != delivery.reference, "a retry kept the reference")
@@ -147,7 +147,7 @@ class _Endpoints:
     def report_rejection(self) -> Report:
         submission = self.submit(_plain_row(4))
         yield "SUBMITTED second"
-        settlement = self.next().reject("not wanted", timeout=TIMEOUT_SECONDS, check=False)
+        settlement = self.next().reject("not wanted", timeout=TIMEOUT_S, check=False)
         yield f"REJECT {format_enum(settlement)}"
         yield _report_outcome(submission)
 
@@ -176,10 +176,10 @@ class _Endpoints:
         yield "HOLDING"  # The harness cuts the connection here.
         expect_error(InterruptedReadError, self.next)
         yield "NEXT interrupted"
-        expect_error(RejectedError, delivery.ack, timeout=TIMEOUT_SECONDS)
+        expect_error(RejectedError, delivery.ack, timeout=TIMEOUT_S)
         yield "ACK expired"
         yield _report_outcome(submission)
-        self.producer.close(timeout=TIMEOUT_SECONDS)
+        self.producer.close(timeout=TIMEOUT_S)
         yield "CLOSED extra producer"
         yield "WAITING restore"
         redelivery = self.next()
@@ -192,16 +192,16 @@ def _format_policy(endpoint: Producer | Consumer) -> str:
     policy, grant = endpoint.policy, endpoint.grant
     return (
         f"window={format_enum(policy.window)}/{policy.outstanding} "
-        f"ack_timeout={policy.ack_timeout_ns} credit={grant.batches}/{grant.bytes}"
+        f"ack_timeout={policy.ack_timeout} credit={grant.batches}/{grant.bytes}"
     )
 
 
 def _report_ack(delivery: Delivery) -> str:
-    return f"ACK {format_enum(delivery.ack(timeout=TIMEOUT_SECONDS, check=False))}"
+    return f"ACK {format_enum(delivery.ack(timeout=TIMEOUT_S, check=False))}"
 
 
 def _report_outcome(submission: Submission) -> str:
-    outcome = submission.result(timeout=TIMEOUT_SECONDS, check=False)
+    outcome = submission.result(timeout=TIMEOUT_S, check=False)
     causes = (outcome.result, outcome.refusal, outcome.defect, outcome.failure, outcome.uncertainty)
     return "OUTCOME " + " ".join(format_enum(cause) for cause in causes if cause is not None)
 

@@ -8,10 +8,10 @@ from itertools import pairwise
 
 from nervix_ffi import CancelledError, CancelToken, Rows, Schema, Session
 from nervix_ffi.conformance._checks import (
-    TIMEOUT_SECONDS,
+    TIMEOUT_S,
     ProbeFailed,
+    ProbeSettings,
     Report,
-    Settings,
     check,
     expect_cancelled,
     expect_deadline,
@@ -21,19 +21,17 @@ from nervix_ffi.conformance._format import format_field, format_rows
 from nervix_ffi.enums import Disposition, Part, Type
 
 
-def probe_rows(settings: Settings) -> Report:
+def probe_rows(settings: ProbeSettings) -> Report:
     relay, name = settings["RELAY"], settings["SUBSCRIPTION"]
     check(settings["ROWS"].isdecimal(), "NERVIX_PROBE_ROWS is not a number")
     check(relay.isidentifier(), "NERVIX_PROBE_RELAY is not a name")
     check(name.isidentifier(), "NERVIX_PROBE_SUBSCRIPTION is not a name")
     with settings.connect() as session:
-        session.execute(f"SHOW CREATE RELAY {relay};", timeout=TIMEOUT_SECONDS)
+        session.execute(f"SHOW CREATE RELAY {relay};", timeout=TIMEOUT_S)
         yield "OPERATION completed"
         yield _report_syntax_error(session)
 
-        outcome = session.execute(
-            f"CREATE SUBSCRIPTION {name} TO {relay};", timeout=TIMEOUT_SECONDS
-        )
+        outcome = session.execute(f"CREATE SUBSCRIPTION {name} TO {relay};", timeout=TIMEOUT_S)
         if outcome.subscription is None:
             raise ProbeFailed("CREATE SUBSCRIPTION opened no subscription")
         schema = outcome.subscription.schema
@@ -46,13 +44,13 @@ def probe_rows(settings: Settings) -> Report:
         _check_frames(events)
         _check_cancellation(session)
         yield "CHECKS ok"
-        session.execute(f"DELETE SUBSCRIPTION {name};", timeout=TIMEOUT_SECONDS)
+        session.execute(f"DELETE SUBSCRIPTION {name};", timeout=TIMEOUT_S)
         yield "CLOSED completed"
     yield "PASS"
 
 
 def _report_syntax_error(session: Session) -> str:
-    outcome = session.execute("CREATE RELAY;", check=False, timeout=TIMEOUT_SECONDS)
+    outcome = session.execute("CREATE RELAY;", check=False, timeout=TIMEOUT_S)
     check(outcome.disposition == Disposition.FAILED, "CREATE RELAY; did not fail")
     check(bool(outcome.diagnostics), "a failed command has no diagnostic")
     span = outcome.diagnostics[0].span
@@ -73,7 +71,7 @@ def _report_rows(session: Session, schema: Schema, expected: int, events: list[R
     """Report the expected number of rows, and append their events to ``events``."""
     received = 0
     while received < expected:
-        event = session.next_event(timeout=TIMEOUT_SECONDS)
+        event = session.next_event(timeout=TIMEOUT_S)
         if not isinstance(event, Rows):
             raise ProbeFailed(f"expected rows, got {event!r}")
         key = format_rows(event.column(i, Part.BRANCH_KEY) for i in range(len(schema.key_fields)))
@@ -115,5 +113,5 @@ def _check_cancellation(session: Session) -> None:
     token = CancelToken()
     token.trigger()
     execution = session.prepare("SHOW CLUSTER STATUS;")
-    error = expect_error(CancelledError, execution.run, timeout=TIMEOUT_SECONDS, cancel=token)
+    error = expect_error(CancelledError, execution.run, timeout=TIMEOUT_S, cancel=token)
     check(error.reference == execution.reference, "a cancelled command lacks its reference")

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from nervix_ffi import Timestamp
-from nervix_ffi.conformance._checks import Report, Settings, check
+from nervix_ffi.conformance._checks import ProbeSettings, Report, check
 from nervix_ffi.conformance._clock import probe_clock
 from nervix_ffi.conformance._io import probe_io
 from nervix_ffi.conformance._rows import probe_rows
@@ -45,7 +45,7 @@ def run_scenario(name: str, protocol: str) -> Report:
 def drive_scenario(name: str, node: LoopbackNode, uri: str) -> Report:
     """Yield a probe's report while acting on its cues, and fail at the first unexpected line."""
     expected = (SCENARIOS / f"{name}.report").read_text(encoding="utf-8").splitlines()
-    with closing(PROBES[name](Settings(SETTINGS, GRPC_URI=uri))) as report:
+    with closing(PROBES[name](ProbeSettings(SETTINGS, GRPC_URI=uri))) as report:
         for index, (line, wanted) in enumerate(zip_longest(report, expected)):
             if line is not None:
                 yield line

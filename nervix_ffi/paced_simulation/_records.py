@@ -115,7 +115,7 @@ class JsonLinesFile(ABC):
         self._file.close()
 
 
-class Ledger(JsonLinesFile):
+class LedgerFile(JsonLinesFile):
     """The submitted readings and their outcomes."""
 
     def __init__(self, path: Path) -> None:

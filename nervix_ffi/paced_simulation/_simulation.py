@@ -21,7 +21,6 @@ from itertools import groupby
 from typing import Any, TypeVar
 
 import nervix_ffi
-from nervix_ffi import Pacing
 from nervix_ffi.enums import (
     ClockEventKind,
     ClockState,
@@ -30,7 +29,7 @@ from nervix_ffi.enums import (
 )
 from nervix_ffi.paced_simulation._records import (
     Effects,
-    Ledger,
+    LedgerFile,
     Reading,
     SetupError,
     format_duration,
@@ -46,6 +45,7 @@ from nervix_ffi.paced_simulation._report import (
     report,
     report_clock,
 )
+from nervix_ffi.records import Pacing
 
 T = TypeVar("T")
 
@@ -59,13 +59,13 @@ FIELDS = {
 }
 
 #: How long to wait for the first clock, an unavailable endpoint, or a reply.
-TIMEOUT_SECONDS = 30.0
+TIMEOUT_S = 30.0
 
 #: The pause between attempts to open an unavailable endpoint.
-RETRY_SECONDS = 0.2
+RETRY_S = 0.2
 
 #: How often a sleep checks whether the connection is lost.
-SLEEP_SLICE_SECONDS = 1.0
+SLEEP_SLICE_S = 1.0
 
 #: The default credit of one consumer, and the server's default limit for all of a session.
 CONSUMER_CREDIT_BYTES = 8 * 2**20
@@ -122,7 +122,7 @@ class Simulation:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         #: The limit for a request, which must outlast an outage that --deadline tolerates.
-        self.request_timeout = max(options.deadline, TIMEOUT_SECONDS)
+        self.request_timeout = max(options.deadline, TIMEOUT_S)
         self.start = time.monotonic()
         self.counts: Counter[str] = Counter()
         self.planned = 0
@@ -150,19 +150,19 @@ class Simulation:
         """Run the simulation and return its exit status."""
         options = self.options
         with (
-            closing(Ledger(options.ledger)) as self.ledger,
+            closing(LedgerFile(options.ledger)) as self.ledger,
             closing(Effects(options.effects)) as self.effects,
             nervix_ffi.connect(
                 options.server,
                 domain=options.domain,
                 username=options.username,
                 password=options.password,
-                timeout=TIMEOUT_SECONDS,
+                timeout=TIMEOUT_S,
             ) as self.session,
         ):
             server = re.sub(r"//.*@", "//", options.server)  # Omit the credentials of a URL.
             report(f"CONNECTED server={server} domain={options.domain}")
-            self.clock = self.session.attach_clock(timeout=TIMEOUT_SECONDS)
+            self.clock = self.session.attach_clock(timeout=TIMEOUT_S)
             clock = self._await_first_clock()
             consumers = self._start_consumers()
             # A KeyboardInterrupt could arrive between submitting a batch and reporting it.
@@ -215,7 +215,7 @@ class Simulation:
                 if (remaining := deadline - time.monotonic()) <= 0:
                     break
                 # On Windows, Ctrl-C does not interrupt a wait for a lock.
-                self.changed.wait(min(remaining, SLEEP_SLICE_SECONDS))
+                self.changed.wait(min(remaining, SLEEP_SLICE_S))
             if self.thread_error is not None:
                 raise self.thread_error
             if self.cancel.triggered:
@@ -239,12 +239,12 @@ class Simulation:
                 if error.refusal == OpenRefusal.DOMAIN_STOPPED and self.counts["generations"]:
                     if not self.options.follow_generations or waited > self.request_timeout:
                         raise GenerationEnded("domain_stopped") from error
-                elif error.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE or waited > TIMEOUT_SECONDS:
+                elif error.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE or waited > TIMEOUT_S:
                     raise
             if not reported:
                 report(unavailable)
                 reported = True
-            time.sleep(RETRY_SECONDS)
+            time.sleep(RETRY_S)
 
     # The clock
 
@@ -256,7 +256,7 @@ class Simulation:
         else:
             report_clock(clock)
         self._start(self._follow_clock)
-        installed = self._await_installed(TIMEOUT_SECONDS)
+        installed = self._await_installed(TIMEOUT_S)
         if installed is None or installed.pacing is None:
             state = "gone" if installed is None else format_enum(installed.state)
             raise SetupError(f"the clock of {clock.domain} is {state}; start a paced domain first")
@@ -361,7 +361,7 @@ class Simulation:
                 self._count(consumers_left=1)
         if consumer is not None:
             with suppress(nervix_ffi.Error):  # A lost connection closes it too.
-                consumer.close(timeout=TIMEOUT_SECONDS)
+                consumer.close(timeout=TIMEOUT_S)
 
     def _open_consumer(
         self, name: str, kind: str, emitter: str, opened: str
@@ -453,7 +453,7 @@ class Simulation:
             return all(opened >= generation for opened in self.consumers.values())
 
         deadline = time.monotonic() + self.request_timeout
-        while not self._wait(consumers_opened, SLEEP_SLICE_SECONDS):
+        while not self._wait(consumers_opened, SLEEP_SLICE_S):
             self._reread_clock()  # The generation may end before they open.
             if time.monotonic() > deadline:
                 raise nervix_ffi.DeadlineError("the consumers did not open within the deadline")
@@ -522,7 +522,7 @@ class Simulation:
         center = latest + pacing.period
         while self.planned < self.options.ticks:
             try:
-                reached = clock.sleep_until(center, timeout=SLEEP_SLICE_SECONDS, cancel=self.cancel)
+                reached = clock.sleep_until(center, timeout=SLEEP_SLICE_S, cancel=self.cancel)
             except nervix_ffi.DeadlineError:
                 reached = False
             if reached:
@@ -695,18 +695,18 @@ class Simulation:
             report(f"NOTICES missing={len(missing)}")
         if self.counts["generations"]:
             with suppress(nervix_ffi.Error):
-                self.producer.close(timeout=0 if outstanding else TIMEOUT_SECONDS)
+                self.producer.close(timeout=0 if outstanding else TIMEOUT_S)
         self._cancel(self.stop_consumers)
-        deadline = time.monotonic() + TIMEOUT_SECONDS
+        deadline = time.monotonic() + TIMEOUT_S
         for thread in consumers:
             thread.join(deadline - time.monotonic())
         self.stop_recorders.trigger()
         for batches, thread in self.in_flight.items():
-            thread.join(TIMEOUT_SECONDS)
+            thread.join(TIMEOUT_S)
             batches.close(0)  # The rest is reported as outstanding, and a replay resubmits it.
         if not self.clock_interrupted:
             with suppress(nervix_ffi.Error):
-                self.clock.close(timeout=TIMEOUT_SECONDS)
+                self.clock.close(timeout=TIMEOUT_S)
         report(" ".join(["SUMMARY", *(f"{name}={self.counts[name]}" for name in SUMMARY.split())]))
         if outstanding or missing:
             overdue = f"{outstanding} outcomes" if outstanding else f"{len(missing)} notices"

@@ -88,7 +88,7 @@ class _Write:
             self.reasons.append(reason)
 
 
-class Ledger:
+class SliceLedger:
     """The state of a driver's writes. A task claims a slice here before it sends it (P-5)."""
 
     def __init__(self) -> None:

@@ -70,7 +70,7 @@ class Target:
     connect_options: dict[str, Any] = field(repr=False)
 
 
-class Sender:
+class RoamingProducer:
     """A producer that moves to the next server while refusals and outages may be temporary."""
 
     def __init__(self, target: Target, turn: int) -> None:
@@ -155,7 +155,7 @@ class Sink(Datasink[None]):
         counts = ray.get(self.ledger.begin.remote(attempt))
         if counts is None:
             self._check_store()
-            with closing(Sender(self.target, attempt.task)) as sender:
+            with closing(RoamingProducer(self.target, attempt.task)) as sender:
                 for index, table in enumerate(iter_slices(blocks, self.target.credit_bytes)):
                     self._write_slice(attempt, index, table, sender)
             counts = ray.get(self.ledger.finish.remote(attempt))
@@ -171,7 +171,7 @@ class Sink(Datasink[None]):
             self._abort()
 
     def _write_slice(
-        self, attempt: Attempt, index: int, table: pyarrow.Table, sender: Sender
+        self, attempt: Attempt, index: int, table: pyarrow.Table, sender: RoamingProducer
     ) -> None:
         try:  # Before the claim, so that a death meanwhile costs nothing.
             if not (sender.is_open or self._is_stopped()):
@@ -205,7 +205,9 @@ class Sink(Datasink[None]):
         if self.store is None and (error or claim.stopped or counts.not_admitted):
             self._abort()
 
-    def _send(self, sender: Sender, table: pyarrow.Table) -> tuple[LoadResult, Error | None]:
+    def _send(
+        self, sender: RoamingProducer, table: pyarrow.Table
+    ) -> tuple[LoadResult, Error | None]:
         """Return the outcome of the rows, and the error that must stop the write, if any."""
         resend: list[Literal["failed", "unknown"]] = ["unknown"] if self.idempotent else []
         result = LoadResult()

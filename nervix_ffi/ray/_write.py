@@ -17,8 +17,8 @@ from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from nervix_ffi import Error, InvalidArgumentError, ReadOptions, RowCounts, Schema, connect
-from nervix_ffi.ray._ledger import Ledger, Summary
-from nervix_ffi.ray._sink import RowsLeftError, Sender, Sink, Target, drain
+from nervix_ffi.ray._ledger import SliceLedger, Summary
+from nervix_ffi.ray._sink import RoamingProducer, RowsLeftError, Sink, Target, drain
 from nervix_ffi.ray._slices import RowStore
 
 logger = logging.getLogger("nervix_ffi")
@@ -122,7 +122,7 @@ def write(
             resolved = session.connect_options()
         schema = None if fields is None else Schema(fields)
         target = Target(ingestor, schema, credit_bytes, open_timeout, resolved)
-        with closing(Sender(target, 0)) as sender:
+        with closing(RoamingProducer(target, 0)) as sender:
             producer = sender.open()
             producer.validate([], **(read_options or {}))
             target = replace(target, fields=producer.schema)
@@ -156,7 +156,7 @@ def _check_context(dataset: Dataset, idempotent: bool) -> bool:
 def _start_ledger(node_id: str, _job_id: str) -> Any:
     """Start the job's ledger beside the driver. A restart would forget claims, so it has none."""
     placement = NodeAffinitySchedulingStrategy(node_id, soft=False)
-    return ray.remote(Ledger).options(num_cpus=0, scheduling_strategy=placement).remote()
+    return ray.remote(SliceLedger).options(num_cpus=0, scheduling_strategy=placement).remote()
 
 
 def _open_ledger(write_id: str) -> Any:

@@ -1,5 +1,6 @@
 """The loopback node: a test double for a Nervix server that runs on this machine."""
 
+from nervix_ffi._util import publish as _publish
 from nervix_ffi.testing._graph import PartialGraphWarning
 from nervix_ffi.testing._node import LoopbackError, LoopbackNode
 from nervix_ffi.testing._server import ScratchDomain
@@ -13,3 +14,5 @@ __all__ = [
     "PartialGraphWarning",
     "ScratchDomain",
 ]
+
+_publish(globals())

@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import groupby, pairwise
 from pathlib import Path
 
-from nervix_ffi._plexus.outline import PROCESSORS, WIRE_SCHEMAS, Head, Outline, Stage, group_stages
+from nervix_ffi._plan.outline import PROCESSORS, WIRE_SCHEMAS, Head, Outline, Stage, group_stages
 from nervix_ffi._plexus.statements import (
     Statement,
     bind_params,

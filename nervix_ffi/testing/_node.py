@@ -19,10 +19,10 @@ from typing import Any
 from nervix_ffi._data.batch import BatchData, to_batch
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._native.lexer import redact
-from nervix_ffi._platform import NODE_FILE, OWN_PROCESS_GROUP
-from nervix_ffi._plexus.outline import Outline
+from nervix_ffi._plan.outline import Outline
 from nervix_ffi._plexus.statements import Statement
 from nervix_ffi._sync.session import Session, connect
+from nervix_ffi._util.platform import NODE_FILE, OWN_PROCESS_GROUP
 from nervix_ffi.errors import Error
 from nervix_ffi.testing._environ import environ_for
 from nervix_ffi.testing._graph import IsolatedGraph, is_check
@@ -327,7 +327,7 @@ class LoopbackNode:
         Most faults also accept the filters ``session``, ``node``, ``kind``, ``nth`` and ``count``.
 
         Args:
-            action: An action from the guide "The loopback node".
+            action: An action from the guide "Fault injection".
             **body: The action's parameters.
 
         Raises:

@@ -7,9 +7,9 @@ import uuid
 from typing import Any
 
 from nervix_ffi._native.log import logger
+from nervix_ffi._native.settings import read_settings
+from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import naming_file, split
-from nervix_ffi._runtime.settings import read_settings
-from nervix_ffi._sync.script import run_statements
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.errors import CommandFailed, Error
 from nervix_ffi.testing._environ import environ_for

@@ -19,8 +19,8 @@ SHOP_GRAPH = Path(__file__).with_name("shop.plexus")
 PRICES_CENTS = {"lamp": 4200, "bulb": 150, "shade": 1900, "cable": 600}
 #: Trimming starts at twice this backlog, which is the most that the node's emitters report.
 BACKLOG_BATCHES = 16
-TRIM_TIMEOUT_SECONDS = 5.0
-TRIM_INTERVAL_SECONDS = 0.25
+TRIM_TIMEOUT_S = 5.0
+TRIM_INTERVAL_S = 0.25
 
 logger = logging.getLogger("nervix_ffi.testing")
 
@@ -69,7 +69,7 @@ class DemoShop(LoopbackNode):
     def _sell(self, interval: float, prices: Mapping[str, int]) -> None:
         sales = itertools.cycle({"item": item, "cents": cents} for item, cents in prices.items())
         due = time.monotonic() if prices else math.inf
-        while not self._stopping.wait(min(due - time.monotonic(), TRIM_INTERVAL_SECONDS)):
+        while not self._stopping.wait(min(due - time.monotonic(), TRIM_INTERVAL_S)):
             try:
                 self._trim_ledger()
             except (Error, LoopbackError) as error:
@@ -89,7 +89,7 @@ class DemoShop(LoopbackNode):
         keep = 0 if self._domain_is_stopping() else BACKLOG_BATCHES
         if self._unread_batches(own_consumers=0) < max(1, 2 * keep):
             return
-        timeout = TRIM_TIMEOUT_SECONDS
+        timeout = TRIM_TIMEOUT_S
         with (
             self.connect(domain="shop", timeout=timeout) as session,
             session.open_consumer("ledger", timeout=timeout) as ledger,

@@ -3,6 +3,7 @@
 ``python -m nervix_ffi.verdicts FILE`` lists a journal's unresolved writes.
 """
 
+from nervix_ffi._util import publish as _publish
 from nervix_ffi.verdicts._journal import (
     Write,
     WriteJournal,
@@ -23,3 +24,5 @@ __all__ = [
     "WriteUndetermined",
     "classify_mutation_error",
 ]
+
+_publish(globals())

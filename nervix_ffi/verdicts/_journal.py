@@ -31,16 +31,16 @@ from nervix_ffi.verdicts._sender import (
     logger,
     name_destination,
 )
-from nervix_ffi.verdicts._store import POLL_SECONDS, Countdown, JournalFile, Record
+from nervix_ffi.verdicts._store import POLL_S, Countdown, JournalFile, Record
 
 #: The clock skew allowed between a client and whatever enforces deadlines.
-_SKEW_SECONDS = 120.0
+_SKEW_S = 120.0
 
 #: How long Nervix keeps the outcome of a command by default (Client manual, E-4).
-_COMMAND_LIFETIME_SECONDS = 900.0
+_COMMAND_LIFETIME_S = 900.0
 
 #: How long to wait for the health URL, and for writes in flight after an exception.
-_BRIEF_SECONDS = 2.0
+_BRIEF_S = 2.0
 
 
 def classify_mutation_error(code: str) -> str:
@@ -215,7 +215,7 @@ class WriteJournal:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        self.close(timeout=None if kind is None else _BRIEF_SECONDS)
+        self.close(timeout=None if kind is None else _BRIEF_S)
 
     def close(self, *, timeout: float | None = None) -> None:
         """Wait for writes in flight and running handlers, then close the file.
@@ -421,7 +421,7 @@ class WriteJournal:
         state = self._session_state()
         if self.health_url is not None and state in ("connecting", "unreachable"):
             try:
-                urlopen(self.health_url, timeout=_BRIEF_SECONDS).close()
+                urlopen(self.health_url, timeout=_BRIEF_S).close()
             except HTTPError as response:
                 response.close()  # Any response shows that the server is reachable.
             except OSError:
@@ -549,7 +549,7 @@ class WriteJournal:
             self._attempt(self._report)
             if is_stopping and not changed():
                 return
-            self._file.until(changed, POLL_SECONDS)
+            self._file.until(changed, POLL_S)
 
     def _attempt(self, task: Callable[[], None]) -> None:
         try:
@@ -559,7 +559,7 @@ class WriteJournal:
                 logger.exception("the journal failed and will retry")
             self._last_error = str(error)
             if not self._file.closed:
-                time.sleep(POLL_SECONDS)
+                time.sleep(POLL_S)
 
     def _report(self) -> None:
         """Pass rejected writes to listeners and compensation handlers."""
@@ -588,7 +588,7 @@ class WriteJournal:
 
     def _housekeeping(self) -> None:
         """Take over the writes of dead processes, and retire expired writes."""
-        self._next_housekeeping = time.monotonic() + POLL_SECONDS
+        self._next_housekeeping = time.monotonic() + POLL_S
         for process in self._file.dead_processes():
             self._release(process)
             self._file.forget(process)
@@ -597,13 +597,13 @@ class WriteJournal:
             ("attempts = 0", Result("expired", "the command could not be sent for 15 minutes")),
             ("attempts > 0", Result("outcome_unknown", "there was no reply for 15 minutes")),
         ):
-            cutoff = time.time() - _COMMAND_LIFETIME_SECONDS
+            cutoff = time.time() - _COMMAND_LIFETIME_S
             self._sender.record_all(result, f"{old} AND {attempts}", cutoff=cutoff)
         if self.deadlines_enforced:
             self._sender.record_all(
                 Result("expired", "its deadline has passed"),
                 "state = 'waiting' AND expires_at <= :cutoff",
-                cutoff=time.time() - 2 * _SKEW_SECONDS,
+                cutoff=time.time() - 2 * _SKEW_S,
             )
 
     def _release(self, process: str) -> None:

@@ -39,7 +39,7 @@ from nervix_ffi.errors import (
     InvalidArgumentError,
     ReopenRequiredError,
 )
-from nervix_ffi.verdicts._store import POLL_SECONDS, JournalFile, Record
+from nervix_ffi.verdicts._store import POLL_S, JournalFile, Record
 
 logger = logging.getLogger("nervix_ffi")
 
@@ -78,7 +78,7 @@ _DUE = "(attempts = 0 OR process IS NULL OR attempted_at + 0.1 * (1 << min(attem
 IN_FLIGHT = "state = 'sent' AND process = :process"
 
 #: How long an attempt to run a command waits for a connection.
-_CONNECT_SECONDS = 2.0
+_CONNECT_S = 2.0
 
 
 class Result(NamedTuple):
@@ -130,7 +130,7 @@ class Sender:
         """Wait for an outcome or a change of the file, and collect the outcomes."""
         ready = []
         with suppress(CancelledError, DeadlineError):
-            ready = self._selector.wait(timeout=POLL_SECONDS, cancel=self._changed)
+            ready = self._selector.wait(timeout=POLL_S, cancel=self._changed)
         self._changed = CancelToken()
         for source in ready:
             if isinstance(source, Execution):
@@ -138,7 +138,7 @@ class Sender:
             else:
                 self._collect(source)
         for execution, (_, session, started_at) in list(self._commands.items()):
-            is_overdue = time.monotonic() > started_at + _CONNECT_SECONDS
+            is_overdue = time.monotonic() > started_at + _CONNECT_S
             if is_overdue and session.connection_state != "online":
                 reason = f"the session is {session.connection_state}"
                 self._finish(execution, Result("no_answer", reason))
@@ -211,7 +211,7 @@ class Sender:
         self.stalled.pop(name_destination(batches.producer), None)  # Credit has returned.
 
     def _stall(self, record: Record) -> None:
-        self.stalled[record.destination] = time.monotonic() + 2 * POLL_SECONDS
+        self.stalled[record.destination] = time.monotonic() + 2 * POLL_S
 
     def _start(self, session: Session, record: Record) -> None:
         """Run a command, or recover the outcome of an earlier attempt (Client manual, E-3)."""

@@ -25,10 +25,10 @@ from nervix_ffi._util import make_private, register_at_fork, try_lock
 from nervix_ffi.errors import ClosedError, Error, InvalidArgumentError
 
 #: How often to check for changes that send no notification, such as those of other processes.
-POLL_SECONDS = 0.25
+POLL_S = 0.25
 
 #: How long to wait for another process to unlock the file.
-_BUSY_SECONDS = 30
+_BUSY_S = 30
 
 _VERSION = 1
 
@@ -162,7 +162,7 @@ class JournalFile:
 
     def _enable_wal(self) -> None:
         # SQLite does not wait for this statement's lock, which other processes may hold too.
-        countdown = Countdown(_BUSY_SECONDS)
+        countdown = Countdown(_BUSY_S)
         while True:
             try:
                 self._execute("PRAGMA journal_mode = WAL")
@@ -213,7 +213,7 @@ class JournalFile:
                 if self._db is None:
                     self._db = sqlite3.connect(
                         self.path,
-                        timeout=_BUSY_SECONDS,
+                        timeout=_BUSY_S,
                         isolation_level=None,
                         check_same_thread=False,
                     )
@@ -266,7 +266,7 @@ class JournalFile:
                 if (result := condition()) or not countdown.remaining():
                     return result
                 with suppress(Empty):
-                    waiter.get(timeout=min(countdown.remaining(), POLL_SECONDS))
+                    waiter.get(timeout=min(countdown.remaining(), POLL_S))
             finally:
                 self._waiters.discard(waiter)
 

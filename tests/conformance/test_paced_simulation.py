@@ -575,7 +575,7 @@ def test_parser_refuses(options: str) -> None:
         build_parser().parse_args(options.split())
 
 
-@pytest.mark.parametrize("store", [_records.Ledger, _records.Effects])
+@pytest.mark.parametrize("store", [_records.LedgerFile, _records.Effects])
 @pytest.mark.parametrize(
     "content",
     [

@@ -17,7 +17,7 @@ from nervix_ffi.testing import LoopbackNode
 
 pytestmark = pytest.mark.real_server
 
-TIMEOUT_SECONDS = 30
+TIMEOUT_S = 30
 MODE = "MODE ACK SEQUENTIAL ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 1s"
 ERRORS = "FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
 ROWS = [
@@ -76,8 +76,8 @@ def test_bound_filter_selects_rows(session: Session) -> None:
         for row in ROWS:
             where, values = "item = $1 AND cents = $2", [row["item"], row["cents"]]
             with session.subscribe("sales", where=where, params=values) as sales:
-                till.send(ROWS, timeout=TIMEOUT_SECONDS)
-                assert sales.next(timeout=TIMEOUT_SECONDS).rows() == [row]
+                till.send(ROWS, timeout=TIMEOUT_S)
+                assert sales.next(timeout=TIMEOUT_S).rows() == [row]
 
 
 def test_wrong_fields_are_refused(session: Session) -> None:
@@ -93,11 +93,11 @@ def test_delivery_is_retried_then_acknowledged(session: Session) -> None:
     )
     with session.open_consumer("ledger") as ledger, session.open_producer("till") as till:
         submission = till.submit(ROWS[:1])
-        first = ledger.next(timeout=TIMEOUT_SECONDS)
+        first = ledger.next(timeout=TIMEOUT_S)
         first.retry()
-        with ledger.next(timeout=TIMEOUT_SECONDS) as second:
+        with ledger.next(timeout=TIMEOUT_S) as second:
             assert (second.identity, second.rows()) == (first.identity, ROWS[:1])
-        assert submission.result(timeout=TIMEOUT_SECONDS).completed
+        assert submission.result(timeout=TIMEOUT_S).completed
 
 
 def test_file_applies_twice(session: Session, tmp_path: Path) -> None:
@@ -136,6 +136,6 @@ def test_asyncio_producer() -> None:
             aio.connect() as session,
             session.open_producer("till") as till,
         ):
-            return (await till.send(ROWS, timeout=TIMEOUT_SECONDS)).completed
+            return (await till.send(ROWS, timeout=TIMEOUT_S)).completed
 
     assert asyncio.run(send())

@@ -21,7 +21,7 @@ def public_names() -> Iterator[str]:
     """The names that users import."""
     package = griffe.load("nervix_ffi", search_paths=[ROOT], allow_inspection=False)
     yield from package.exports
-    for name in ("aio", "ray", "testing", "verdicts"):
+    for name in ("aio", "ray", "records", "testing", "verdicts"):
         yield from package[name].exports
     for name, value in inspect.getmembers(enums, inspect.isclass):
         if value.__module__ == enums.__name__:

@@ -10,14 +10,13 @@ import inspect
 import pytest
 
 import nervix_ffi
-from nervix_ffi._data.column import Column
 from nervix_ffi.testing import LoopbackNode
 
 #: Classes that need an example. Exceptions and enums are exempt.
 CLASSES = {
     name: value
     for name, value in sorted(
-        {**vars(nervix_ffi), "Column": Column, "LoopbackNode": LoopbackNode}.items()
+        {**vars(nervix_ffi), **vars(nervix_ffi.records), "LoopbackNode": LoopbackNode}.items()
     )
     if inspect.isclass(value)
     and not name.startswith("_")
@@ -29,7 +28,7 @@ CLASSES = {
 def test_class_example(name: str, shop: dict[str, object]) -> None:
     shown = CLASSES[name]
     finder = doctest.DocTestFinder(exclude_empty=True)
-    tests = [test for test in finder.find(shown, name, globs=shop) if test.examples]
+    tests = [test for test in finder.find(shown, name, module=False, globs=shop) if test.examples]
     is_record = dataclasses.is_dataclass(shown) or issubclass(shown, (tuple, dict))
     assert is_record or any(test.name == name for test in tests), (
         f"the docstring of {name} has no example"

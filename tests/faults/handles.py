@@ -95,7 +95,7 @@ def receipt(session: Session) -> nervix_ffi.Receipt:
         return writer.write(ROWS[0])
 
 
-def state_page(session: Session) -> nervix_ffi.Table:
+def state_page(session: Session) -> nervix_ffi.records.ArrowRows:
     return session.execute("SHOW RELAY latest MATERIALIZED STATE;").state.batches[0]
 
 
@@ -120,7 +120,7 @@ KINDS: dict[str, tuple[Callable[[Session], Any], Callable[[Any], Any]]] = {
     "Batch": (lambda _: batch(), lambda it: it.rows() == ROWS),
     "Batch.ipc": (lambda _: batch().ipc, lambda it: b"lamp" in bytes(it)),
     "Batch.__arrow_c_array__": (lambda _: Capsules(batch()), read_capsules),
-    "Table": (state_page, lambda it: it.__arrow_c_array__()),
+    "ArrowRows": (state_page, lambda it: it.__arrow_c_array__()),
     "Producer": (producer, lambda it: it.send(ROWS).completed),
     "Submission": (lambda session: producer(session).submit(ROWS), lambda it: it.result()),
     "InFlight": (in_flight, lambda it: it.next()),

@@ -24,7 +24,7 @@ VALGRIND = ["valgrind", "-q", "--error-exitcode=99", "--undef-value-errors=no", 
 WITHOUT_HANDLE = {"CancelToken", "Gap", "Statement", "connect"}
 
 #: The kinds that never change, so that a copy is harmless.
-IMMUTABLE = {"Batch.__arrow_c_array__", "ClockReading", "Schema", "Table"}
+IMMUTABLE = {"Batch.__arrow_c_array__", "ClockReading", "Schema", "ArrowRows"}
 
 
 @pytest.fixture

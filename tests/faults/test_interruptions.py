@@ -62,11 +62,12 @@ def public_methods(module: ModuleType) -> set[str]:
 
 
 def test_every_public_method_is_listed() -> None:
-    methods = public_methods(nervix_ffi) | public_methods(aio)
+    methods = public_methods(nervix_ffi) | public_methods(aio) | public_methods(nervix_ffi.records)
     covered = {name.split()[0] for name in CASES}
     unlisted = {name for name in methods - covered - PLAIN if name.split(".")[0] not in PLAIN}
     assert not unlisted, "add these to tests/faults/interruptions/cases.py"
-    assert not (covered | PLAIN) - methods - set(nervix_ffi.__all__), "these no longer exist"
+    exports = {*nervix_ffi.__all__, *nervix_ffi.records.__all__}
+    assert not (covered | PLAIN) - methods - exports, "these no longer exist"
 
 
 @pytest.mark.rule("B-1", "B-2", "B-14", "B-15")

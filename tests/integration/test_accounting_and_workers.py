@@ -26,7 +26,7 @@ node = node_with(GRAPH)
 
 
 def set_exit_flush(monkeypatch, producer, seconds):
-    monkeypatch.setattr("nervix_ffi._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S", seconds)
+    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", seconds)
 
 
 def eventually(condition):

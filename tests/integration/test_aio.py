@@ -53,7 +53,7 @@ async def test_failed_batch_does_not_replace_block_error(
         async with session.open_producer("quick") as producer:
             await producer.submit(rows(1))
             raise KeyError
-    assert producer.state is nervix_ffi.EndpointState.CLOSED
+    assert producer.state is nervix_ffi.enums.EndpointState.CLOSED
 
 
 @with_async_session

@@ -49,7 +49,7 @@ def test_blocking_sources_are_read_off_the_loop(node):
 
 
 def test_cancelled_load_of_a_stalled_source_resumes(node, monkeypatch):
-    monkeypatch.setattr("nervix_ffi._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
 
     async def source(stall):
         table = pa.Table.from_pylist(rows(2, 3))

@@ -255,7 +255,7 @@ def test_large_archive_survives_cuts_and_leader_change(
         session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         upload = session.prepare(f"UPLOAD RESOURCE prices VERSION '{path.parent / 'tree'}';")
         uploaded = run_with_faults("UploadResource", lambda: upload.run(timeout=TIMEOUT_S))
-        assert uploaded.upload == nervix_ffi.Upload(version=1)
+        assert uploaded.upload == nervix_ffi.records.Upload(version=1)
         for how in ("reset", "abort", "close"):
             cluster.control("call", kind="DownloadBackup", how=how, bytes=chance.randrange(size))
         backup(session, path)

@@ -91,10 +91,10 @@ def test_open_reports_contract(node: LoopbackNode, session: nervix_ffi.Session) 
         1,
         EndpointState.ACTIVE,
     )
-    assert opened.grant == nervix_ffi.Grant(
+    assert opened.grant == nervix_ffi.records.Grant(
         batches=7, bytes=3 * MIB, max_batch_rows=16, max_batch_bytes=64 * KIB
     )
-    assert opened.policy == nervix_ffi.AckPolicy(
+    assert opened.policy == nervix_ffi.records.AckPolicy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 20 * SECOND, SECOND // 100, SECOND // 25
     )
     assert opened.schema.names == ("id", "note")

@@ -12,7 +12,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import InvalidArgumentError, Producer
-from nervix_ffi._data.arrow import Table
+from nervix_ffi._data.arrow import ArrowRows
 from nervix_ffi.testing import LoopbackNode
 from tests.support.programs import program, run_python
 
@@ -166,7 +166,7 @@ def test_pandas_keeps_nullable_integers() -> None:
         "share": pa.array([0.5, None]),
     }
 
-    class Rows(Table):
+    class Rows(ArrowRows):
         def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
             pair: tuple[object, object] = pa.record_batch(columns).__arrow_c_array__()
             return pair

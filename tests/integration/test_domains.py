@@ -8,7 +8,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import InvalidArgumentError, RejectedError
-from nervix_ffi._results.domain import Domain
+from nervix_ffi._results.graph import Domain
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
 GRAPH = """

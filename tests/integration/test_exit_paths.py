@@ -83,7 +83,7 @@ def leave(each_api, way, node, session, monkeypatch):
     """Make a call and leave it. Return its exception, or its result if it recovered."""
     token, waiting = nervix_ffi.CancelToken(), threading.Event()
     results, interrupters = [], []
-    monkeypatch.setattr("nervix_ffi._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S", 0)
+    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", 0)
 
     def interrupt_task():
         task = next(iter(each_api.tasks), None)
@@ -188,7 +188,9 @@ def test_plan(node, session, leave, way, nth, monkeypatch):
         return close(plan)
 
     monkeypatch.setattr(nervix_ffi.Plan, "close", release_and_close)
-    monkeypatch.setattr(sys.modules[nervix_ffi.Plan.__module__], "REVERT_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(
+        sys.modules[nervix_ffi.Plan.apply.__module__], "REVERT_TIMEOUT_S", TIMEOUT_S
+    )
     node.control("delay", nth=nth)
     result = leave(partial(session.plan, CREATE))
     if way == "lost connection":

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nervix_ffi._plexus.outline import Outline
+from nervix_ffi._plan.outline import Outline
 from nervix_ffi.testing import (
     SHOP_GRAPH,
     LoopbackError,

@@ -33,7 +33,7 @@ def test_disconnect_and_reconnect_are_logged(
     for record, level in ((connected, "INFO"), (lost, "WARNING"), (reconnected, "WARNING")):
         assert record.levelname == level
         assert node.uri in record.getMessage()
-    assert is_gap(gap.args[-1], nervix_ffi.EventKind.INTERRUPTED)
+    assert is_gap(gap.args[-1], nervix_ffi.enums.EventKind.INTERRUPTED)
     assert "reconnect" in reconnected.getMessage()
     assert readings.name in reopened.getMessage()
 

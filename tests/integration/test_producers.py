@@ -105,11 +105,11 @@ def disconnect(node: LoopbackNode, session: nervix_ffi.Session) -> None:
 def test_open_reports_contract(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     opened = producer(session, credit_batches=7, credit_bytes=3 * MIB)
     assert (opened.domain, opened.name, opened.generation) == (DOMAIN, "quick", 1)
-    assert opened.grant == nervix_ffi.Grant(
+    assert opened.grant == nervix_ffi.records.Grant(
         batches=7, bytes=3 * MIB, max_batch_rows=65_536, max_batch_bytes=3 * MIB
     )
     second = 1_000_000_000
-    assert opened.policy == nervix_ffi.AckPolicy(
+    assert opened.policy == nervix_ffi.records.AckPolicy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 60 * second, second // 100, second // 25
     )
     assert (opened.state, opened.admission) == (EndpointState.ACTIVE, Admission.OPEN)

@@ -121,7 +121,7 @@ def test_relay_change_during_outage_ends_subscription() -> None:
         events = [readings.next(timeout=TIMEOUT_S) for _ in range(2)]
         assert isinstance(events[0], nervix_ffi.Gap)
         assert isinstance(events[1], nervix_ffi.SubscriptionEnded)
-        assert events[1].reason is nervix_ffi.EndReason.RELAY_CHANGED
+        assert events[1].reason is nervix_ffi.enums.EndReason.RELAY_CHANGED
 
 
 @pytest.mark.rule("B-17")

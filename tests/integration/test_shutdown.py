@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import pytest
 
 import nervix_ffi
+from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._runtime import shutdown
 from nervix_ffi.testing import LoopbackNode
 from tests.support import node_with
 from tests.support.endpoints import GRAPH, override_reply
@@ -32,7 +32,7 @@ def test_exit_reports_unfinished_batches(node: LoopbackNode, way: str) -> None:
 
 @pytest.mark.rule("B-14")
 def test_exit_waits_for_a_batch_that_must_be_resent(node: LoopbackNode) -> None:
-    script = "import nervix_ffi as n, sys; n._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S = 60;"
+    script = "import nervix_ffi as n, sys; n._native.shutdown.EXIT_FLUSH_TIMEOUT_S = 60;"
     script += "p = n.connect(sys.argv[1], domain='lab').open_producer('quick');"
     override_reply(node, "SubmitBatchRequest", "Busy", count=3)
     result = run_python("-c", f"{script} p.submit([{{'id': 1}}])", node.uri)

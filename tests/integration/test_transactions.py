@@ -517,11 +517,11 @@ def test_recovery_by_reference_in_new_session(
         assert caught.value.outcome.disposition == Disposition.EXECUTION_REFERENCE_CONFLICT
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="UUIDv7"):
             other.prepare(SCHEMA, reference="mine")
-        preview = nervix_ffi.PreviewId("t", 1, bytes(32))
+        preview = nervix_ffi.records.PreviewId("t", 1, bytes(32))
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="COMMIT"):
             other.prepare(SCHEMA, preview=preview)
         with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"preview.*32"):
-            other.prepare("COMMIT;", preview=nervix_ffi.PreviewId("t", 1, b"short"))
+            other.prepare("COMMIT;", preview=nervix_ffi.records.PreviewId("t", 1, b"short"))
     assert count_applied(node) == {append.reference: 1}
 
 

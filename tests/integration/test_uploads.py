@@ -62,7 +62,7 @@ def test_upload_with_progress(session: nervix_ffi.Session, tree: Path) -> None:
     assert outcome.upload.version == 1
     done, total = seen[-1]
     assert done == total > 800 * 256
-    assert upload(session, tree).upload == nervix_ffi.Upload(version=2)
+    assert upload(session, tree).upload == nervix_ffi.records.Upload(version=2)
 
 
 @pytest.mark.rule("U-4")
@@ -86,7 +86,7 @@ def test_interrupted_upload_restarts(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, frames: int
 ) -> None:
     node.control("call", kind="UploadResource", how="reset", frames=frames)
-    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
+    assert upload(session, tree).upload == nervix_ffi.records.Upload(version=1)
     assert uploads(node) == 2
 
 
@@ -96,7 +96,7 @@ def test_lost_reply_installs_once(
 ) -> None:
     node.control("call", kind="UploadResource", how="abort", execute=True)
     outcome = upload(session, tree)
-    assert outcome.upload == nervix_ffi.Upload(version=1)
+    assert outcome.upload == nervix_ffi.records.Upload(version=1)
     assert outcome.origin is nervix_ffi.enums.Origin.RECOVERED
 
 
@@ -106,7 +106,7 @@ def test_mismatched_reply_is_not_accepted(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, change: str
 ) -> None:
     node.control("call", kind="UploadResource", change=change)
-    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
+    assert upload(session, tree).upload == nervix_ffi.records.Upload(version=1)
     assert uploads(node) == 2
 
 
@@ -119,7 +119,7 @@ def test_follows_leader_change(cluster: LoopbackNode, tree: Path) -> None:
         wait(cluster, held=1)
         cluster.control("leader", leader=list(cluster.nodes)[1])
         cluster.control("release")
-        assert call.result().upload == nervix_ffi.Upload(version=1)
+        assert call.result().upload == nervix_ffi.records.Upload(version=1)
 
 
 @pytest.mark.blocking_only
@@ -134,7 +134,9 @@ def test_stalled_upload_is_uncertain(node: LoopbackNode, tree: Path) -> None:
             upload(session, tree)
         node.control("clear")
         assert caught.value.execution is not None
-        assert caught.value.execution.run(timeout=TIMEOUT_S).upload == nervix_ffi.Upload(version=1)
+        assert caught.value.execution.run(timeout=TIMEOUT_S).upload == nervix_ffi.records.Upload(
+            version=1
+        )
 
 
 @pytest.mark.blocking_only
@@ -151,7 +153,7 @@ def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, 
         upload(session, tree)
     sending.result()
     wait(node, held={"exactly": 0})
-    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
+    assert upload(session, tree).upload == nervix_ffi.records.Upload(version=1)
 
 
 @pytest.mark.rule("L-3")

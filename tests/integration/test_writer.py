@@ -18,8 +18,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import nervix_ffi
-from nervix_ffi import WriterStats, aio, errors
+from nervix_ffi import aio, errors
 from nervix_ffi.enums import EndpointState, SubmissionResult
+from nervix_ffi.records import WriterStats
 from tests.support import DOMAIN, TIMEOUT_S, count_requests, eventually, node_with, wait
 from tests.support.both_apis import both_apis
 from tests.support.endpoints import (
@@ -165,7 +166,7 @@ async def test_callback_can_write_to_a_full_buffer(node, api):
 
 @both_apis
 async def test_block_that_raises_flushes_and_warns(node, api, caplog, monkeypatch):
-    monkeypatch.setattr("nervix_ffi._runtime.shutdown.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
     async with api.connect(node.uri, domain=DOMAIN) as session:
         override_reply(node, SUBMIT, "Draining")
         with pytest.raises(KeyError):  # noqa: PT012

@@ -47,7 +47,7 @@ def write(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> Callable[..., RowCount
     """Write with a ledger in this process."""
     from nervix_ffi.ray import _ledger, _write
 
-    ledger = _ledger.Ledger()
+    ledger = _ledger.SliceLedger()
     methods = {name: SimpleNamespace(remote=getattr(ledger, name)) for name in dir(ledger)}
     monkeypatch.setattr("ray.get", lambda value: value)
     monkeypatch.setattr(

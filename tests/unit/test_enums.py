@@ -6,7 +6,7 @@ from pathlib import Path
 
 import build_ffi
 from nervix_ffi import enums
-from nervix_ffi._enum import enum_or_int
+from nervix_ffi._util.enum import enum_or_int
 
 
 def test_enums_are_current() -> None:

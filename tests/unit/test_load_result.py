@@ -7,11 +7,12 @@ from itertools import product
 
 import pytest
 
-from nervix_ffi import InvalidArgumentError, LoadResult, RowRange
-from nervix_ffi._results.load import LoadRecord
+from nervix_ffi import InvalidArgumentError, LoadResult
+from nervix_ffi._load.result import LoadRecord
 from nervix_ffi._results.submission import SubmissionOutcome
-from nervix_ffi._runtime.attempts import AttemptCounter
+from nervix_ffi._util.attempts import AttemptCounter
 from nervix_ffi.enums import SubmissionResult
+from nervix_ffi.records import RowRange
 
 OUTCOMES = {
     "completed": SubmissionOutcome(SubmissionResult.COMPLETED),

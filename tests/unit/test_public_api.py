@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from importlib import import_module
 from pathlib import Path
 
 import griffe
 import pytest
 
+import nervix_ffi
+
 #: The packages whose ``__all__`` is the API. ``test_docs`` checks that the reference covers them.
-APIS = ("aio", "ray", "testing", "verdicts")
+APIS = ("aio", "ray", "records", "testing", "verdicts")
 PROGRAMS = ("cli", "conformance", "paced_simulation")
 
 
@@ -63,6 +66,19 @@ def test_nothing_else_looks_public(package: griffe.Module) -> None:
     for name, member in package["errors"].members.items():
         assert member.is_alias or member.is_private or name in package.exports
     assert all(member.is_class for member in package["enums"].members.values())
+
+
+def test_top_level_is_small() -> None:
+    assert len(nervix_ffi.__all__) <= 75
+
+
+@pytest.mark.parametrize("api", ["", *(f".{name}" for name in APIS)])
+def test_classes_name_a_public_module(api: str) -> None:
+    module = import_module(f"nervix_ffi{api}")
+    for export in (getattr(module, name) for name in module.__all__):
+        if isinstance(export, type):
+            assert "._" not in export.__module__
+            assert getattr(import_module(export.__module__), export.__name__) is export
 
 
 def test_error_attributes_are_typed(package: griffe.Module) -> None:

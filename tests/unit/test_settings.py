@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import nervix_ffi
-from nervix_ffi._runtime.settings import Settings, read_settings
+from nervix_ffi._native.settings import Settings, read_settings
 
 
 def settings(server: object = None, **options: str | None) -> Settings:

@@ -12,20 +12,25 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parents[2] / "nervix_ffi"
 
-MODULES = (
-    "endpoint",
-    "stream",
-    "writer",
-    "clock",
-    "consumer",
-    "execution",
-    "in_flight",
-    "producer",
-    "script",
-    "session",
-    "subscription",
-    "transaction",
-)
+#: The generated modules, by their source. The other modules of ``_sync`` are written by hand.
+MODULES = {
+    **{
+        f"aio/_{name}.py": f"_sync/{name}.py"
+        for name in (
+            "clock",
+            "consumer",
+            "endpoint",
+            "execution",
+            "in_flight",
+            "producer",
+            "session",
+            "stream",
+            "subscription",
+            "transaction",
+        )
+    },
+    **{f"{feature}/aio.py": f"{feature}/sync.py" for feature in ("_load", "_plan", "_writer")},
+}
 
 #: Substitutions, applied in order.
 CHANGES = (
@@ -33,7 +38,8 @@ CHANGES = (
     (r"(\._wait import .*)opens, ", r"\1"),
     (r" *if .*:\n( +)await asyncio\.sleep\(0\).*\n(\1.*\n)*", ""),
     (r" *await asyncio\.sleep\(0\).*\n", ""),
-    (r"nervix_ffi\.aio\._(wait|concurrency|reporter)\b", r"nervix_ffi._runtime.\1"),
+    (r"nervix_ffi\.aio\._wait\b", "nervix_ffi._native.wait"),
+    (r"(nervix_ffi\._\w+)\.aio", r"\1.sync"),
     (r"nervix_ffi\.aio\._", "nervix_ffi._sync."),
     (r"nervix_ffi\.aio\b", "nervix_ffi"),
     (r"\bAwaitable\[([\w |]+)\]", r"\1"),
@@ -49,14 +55,14 @@ CHANGES = (
 )
 
 
-def blocking(name: str) -> str:
+def blocking(source: str, target: str) -> str:
     """Return the source of a blocking module."""
-    text = (PACKAGE / "aio" / f"_{name}.py").read_text(encoding="utf-8")
+    text = (PACKAGE / source).read_text(encoding="utf-8")
     for pattern, replacement in CHANGES:
         text = re.sub(pattern, replacement, text)
-    head = f"# Made by `python tools/codegen/make_sync.py` from aio/_{name}.py. Do not edit.\n"
+    head = f"# Made by `python tools/codegen/make_sync.py` from {source}. Do not edit.\n"
     ruff = [sys.executable, "-m", "ruff"]
-    where = ["--stdin-filename", str(PACKAGE / "_sync" / f"{name}.py"), "-"]
+    where = ["--stdin-filename", str(PACKAGE / target), "-"]
     for step in (["check", "--fix", "--quiet", "--select", "I,F401"], ["format", "--quiet"]):
         text = subprocess.run(
             [*ruff, *step, *where], input=text, stdout=subprocess.PIPE, encoding="utf-8", check=True
@@ -67,10 +73,11 @@ def blocking(name: str) -> str:
 def main(arguments: list[str]) -> int:
     """Write or check the modules."""
     changed = []
-    for name in MODULES:
-        path, text = PACKAGE / "_sync" / f"{name}.py", blocking(name)
+    for source, target in MODULES.items():
+        path = PACKAGE / target
+        text = blocking(source, target)
         if not path.exists() or path.read_text(encoding="utf-8") != text:
-            changed.append(path.name)
+            changed.append(target)
             if arguments != ["--check"]:
                 path.write_text(text, encoding="utf-8")
     if changed and arguments == ["--check"]:

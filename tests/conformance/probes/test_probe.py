@@ -11,7 +11,7 @@ import pytest
 from nervix_ffi import DeadlineError
 from nervix_ffi.conformance import _clock, _scenarios
 from nervix_ffi.conformance.__main__ import main
-from nervix_ffi.conformance._checks import Settings
+from nervix_ffi.conformance._checks import ProbeSettings
 from nervix_ffi.conformance._scenarios import DOMAIN, PROBES, SETTINGS, drive_scenario
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.probes import golden
@@ -65,7 +65,9 @@ def test_rows_probe_on_other_relays(name: str) -> None:
     report = []
     with start_node(name) as node:
         rows = str(sum(map(len, batches)))
-        for line in PROBES["rows"](Settings(SETTINGS, GRPC_URI=node.uri, RELAY=relay, ROWS=rows)):
+        for line in PROBES["rows"](
+            ProbeSettings(SETTINGS, GRPC_URI=node.uri, RELAY=relay, ROWS=rows)
+        ):
             report.append(line)
             if line == "SUBSCRIBED":
                 for batch in batches:
@@ -126,9 +128,9 @@ def test_empty_library_is_not_the_bundled_one(capsys: Capture) -> None:
 
 def test_clock_probe_ends_without_a_harness(monkeypatch: pytest.MonkeyPatch) -> None:
     with start_node("clock") as node:
-        report = PROBES["clock"](Settings(SETTINGS, GRPC_URI=node.uri))
+        report = PROBES["clock"](ProbeSettings(SETTINGS, GRPC_URI=node.uri))
         assert any(line.startswith("TICK") for line in report)
-        monkeypatch.setattr(_clock, "TIMEOUT_SECONDS", 0.5)
+        monkeypatch.setattr(_clock, "TIMEOUT_S", 0.5)
         with pytest.raises(DeadlineError):
             next(report)
 

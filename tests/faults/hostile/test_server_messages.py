@@ -9,7 +9,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import Outcome, UncertainError
-from nervix_ffi._sync.execution import to_exception
+from nervix_ffi._sync.execution import command_error
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import ReferenceExpired
 from nervix_ffi.testing import LoopbackNode
@@ -107,7 +107,7 @@ def test_server_message_is_sanitized(node: LoopbackNode, name: str) -> None:
     "disposition", [Disposition.OUTCOME_UNKNOWN, Disposition.EXECUTION_REFERENCE_EXPIRED]
 )
 def test_uncertain_error_is_one_line(session: nervix_ffi.Session, disposition: Disposition) -> None:
-    error = to_exception(Outcome(disposition, EVIL))
+    error = command_error(Outcome(disposition, EVIL))
     assert isinstance(error, UncertainError)
     assert error.outcome is not None
     assert error.outcome.message == EVIL, "the attribute must keep the full message"

@@ -19,7 +19,14 @@ Case = Callable[[World], Any]
 #: Classes, members and functions that neither hold a native object nor call the library.
 PLAIN = {
     *("Column", "Diagnostic", "Duration", "Event", "Field", "Level", "LoadResult", "Outcome"),
-    *("ReadOptions", "RowRange", "SubmissionOutcome", "SubscriptionEnded", "Suggestion", "Table"),
+    *(
+        "ReadOptions",
+        "RowRange",
+        "SubmissionOutcome",
+        "SubscriptionEnded",
+        "Suggestion",
+        "ArrowRows",
+    ),
     *("Timestamp", "Gap.is_lower_bound", "Gap.rows", "Schema.names", "Session.closed"),
     *("Plan.checked", "Plan.steps", "Plan.unchecked", "get_include", "library", "Graph"),
 }
@@ -69,7 +76,7 @@ def resumed_load(w: World) -> Any:
 
 
 def _table_cases(name: str, attribute: str) -> dict[str, Case]:
-    """Return the cases for the methods of Table."""
+    """Return the cases for the methods of ArrowRows."""
     methods = ("__arrow_c_array__", "to_arrow", "to_pandas", "to_polars")
     return {
         f"{name}.{method}": lambda w, method=method: getattr(getattr(w, attribute), method)()

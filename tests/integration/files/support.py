@@ -10,8 +10,8 @@ import pytest
 
 from nervix_ffi import Batch, DataError, Schema
 from nervix_ffi._data.schema import batch_schema
-from nervix_ffi._files.batches import iter_batches
-from nervix_ffi._files.draft import draft_schema
+from nervix_ffi._load.batches import iter_batches
+from nervix_ffi.cli._inference import draft_schema
 
 
 def batches(

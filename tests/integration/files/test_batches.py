@@ -15,7 +15,7 @@ import pyarrow as pa
 import pytest
 
 from nervix_ffi import DataError, InvalidArgumentError
-from nervix_ffi._files.batches import collect_errors
+from nervix_ffi._load.batches import collect_errors
 from tests.integration.files.support import batches, read, refusal
 
 Rows = list[dict[str, str]]

@@ -12,7 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from nervix_ffi import DataError
-from nervix_ffi._files.draft import draft_schema
+from nervix_ffi.cli._inference import draft_schema
 from tests.integration.files.support import read
 
 

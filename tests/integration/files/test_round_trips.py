@@ -23,10 +23,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from nervix_ffi import Batch, Duration, Schema, Timestamp
-from nervix_ffi._files import text
-from nervix_ffi._files.draft import draft_schema
-from nervix_ffi._files.options import FORMATS
-from nervix_ffi._files.writers import Writer
+from nervix_ffi._load import text
+from nervix_ffi._load.options import FORMATS
+from nervix_ffi.cli._file_writer import FileWriter
+from nervix_ffi.cli._inference import draft_schema
 from tests.integration.files.support import read, refusal
 
 PROPERTY = settings(deadline=None, suppress_health_check=list(HealthCheck))
@@ -73,7 +73,7 @@ def test_every_type_round_trips_in_every_format(
     schema, suffix = Schema(", ".join(fields)), data.draw(st.sampled_from(["", ".gz", ".zst"]))
     for file_format in FORMATS:
         path = tmp_path / f"rows.{file_format}{suffix}"
-        with Writer(path, file_format, schema) as writer:
+        with FileWriter(path, file_format, schema) as writer:
             writer.add(Batch.from_data(schema, rows))
         with patch.object(text, "BLOCK_BYTES", block):
             assert repr(read(path, schema)) == repr(rows)  # repr distinguishes NaN and -0.0.
@@ -255,7 +255,7 @@ def test_redacted_columns_are_not_written_as_nulls(tmp_path: Path, file_format: 
             return pa.record_batch([[1], [None]], pa.schema([("n", pa.int64()), card]))
 
     schema, path = Schema("n I64, card I64 OPTIONAL SENSITIVE"), tmp_path / f"a.{file_format}"
-    with Writer(path, file_format, schema, redacted=True) as writer:
+    with FileWriter(path, file_format, schema, redacted=True) as writer:
         writer.add(Event())  # type: ignore[arg-type]
     if file_format in ("parquet", "arrow"):
         assert refusal(path, schema).column == "card"

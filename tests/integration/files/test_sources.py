@@ -21,10 +21,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from nervix_ffi import Batch, DataError, InvalidArgumentError, Schema
-from nervix_ffi._files import text
-from nervix_ffi._files.batches import count_rows
-from nervix_ffi._files.options import FORMATS
-from nervix_ffi._files.writers import Writer
+from nervix_ffi._load import text
+from nervix_ffi._load.batches import count_rows
+from nervix_ffi._load.options import FORMATS
+from nervix_ffi.cli._file_writer import FileWriter
 from tests.integration.files.s3 import serve_s3
 from tests.integration.files.support import read, refusal
 
@@ -33,7 +33,7 @@ ROWS = [{"n": n, "s": s} for n, s in enumerate(["01", "01", None, "a/b"])]
 
 
 def write(path: Path, file_format: str, rows: list[Any] = ROWS) -> Path:
-    with Writer(path, file_format, Schema(FIELDS)) as writer:
+    with FileWriter(path, file_format, Schema(FIELDS)) as writer:
         writer.add(Batch.from_data(Schema(FIELDS), rows))
     return path
 

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nervix_ffi import InvalidArgumentError
-from nervix_ffi._files import text
+from nervix_ffi._load import text
 from tests.integration.files.support import batches, read, refusal
 
 ALPHABET = "a1,;|\t\"' \\é\r\n"

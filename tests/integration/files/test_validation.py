@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from nervix_ffi import Batch, DataError, Schema
 from nervix_ffi._data import validation
-from nervix_ffi._files import parquet
-from nervix_ffi._files.draft import draft_schema
+from nervix_ffi._load import parquet
+from nervix_ffi.cli._inference import draft_schema
 from tests.integration.files.support import batches, read, refusal
 
 pytestmark = pytest.mark.rule("B-13")

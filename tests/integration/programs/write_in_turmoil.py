@@ -80,7 +80,7 @@ reported = [(row["id"], batch.outcome.result.name) for batch in failures for row
 assert len(states) == next(numbers)
 assert sorted(reported) == sorted(item for item in states.items() if item[1] != "COMPLETED")
 counts = Counter(states.values())
-assert writer.stats() == nervix_ffi.WriterStats(
+assert writer.stats() == nervix_ffi.records.WriterStats(
     completed=counts["COMPLETED"],
     not_admitted=counts["NOT_ADMITTED"],
     unknown=counts["OUTCOME_UNKNOWN"],

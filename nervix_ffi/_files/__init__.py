@@ -1,1 +1,0 @@
-"""Reading sources into batches, drafting schemas and writing files (guide: "Files and types")."""

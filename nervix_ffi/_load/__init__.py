@@ -1,0 +1,1 @@
+"""The feature behind ``Producer.load``: reading files, tables and rows in batches."""

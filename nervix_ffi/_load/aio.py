@@ -1,0 +1,177 @@
+"""Sending a source batch by batch. ``Producer.load`` documents the arguments."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from nervix_ffi._load.aio_reader import BatchReader
+from nervix_ffi._load.batches import collect_errors, count_rows, is_single_pass, iter_batches
+from nervix_ffi._load.options import ReadOptions
+from nervix_ffi._load.result import LoadRecord, LoadResult, Resend
+from nervix_ffi._native import shutdown
+from nervix_ffi._native.deadline import CancelToken, Deadline
+from nervix_ffi._native.log import logger
+from nervix_ffi._results.submission import batch_error
+from nervix_ffi.aio._concurrency import call_back, check_callback, to_thread
+from nervix_ffi.aio._in_flight import InFlight
+from nervix_ffi.errors import DataError, Error, InvalidArgumentError
+
+if TYPE_CHECKING:
+    from nervix_ffi.aio._producer import Producer
+
+#: The shortest time between two warnings that a load continues after failures.
+LOAD_WARNING_INTERVAL_S = 10.0
+
+
+async def load(
+    producer: Producer,
+    source: object,
+    skip: int,
+    resume: LoadResult | None,
+    resend: Resend,
+    ordered: bool,
+    cast: bool,
+    check: bool,
+    progress: Callable[[int, int | None], object] | None,
+    timeout: float | None,
+    cancel: CancelToken | None,
+    options: ReadOptions,
+) -> LoadResult:
+    """Send all rows of a source, and wait for their outcomes."""
+    deadline = Deadline(timeout, cancel)
+    record = LoadRecord(skip, resume, resend)
+    batches: InFlight[range] = InFlight(producer)
+    reader = _open_source(producer, source, record, cast, options)
+    warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
+    has_new_failures = False
+
+    async def collect(*, wait: bool) -> None:
+        nonlocal warn_at, has_new_failures
+        if wait:
+            finished = [await batches.next(timeout=deadline.remaining(), cancel=cancel)]
+        else:
+            finished = batches.poll()
+        record.resolve(finished)
+        if finished and progress is not None:
+            await call_back(progress, record.done, total)
+        has_new_failures |= not all(outcome.completed for _, outcome in finished)
+        if has_new_failures and time.monotonic() >= warn_at:
+            warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
+            has_new_failures = False
+            logger.warning("%r: the load continues after failures: %s", producer, batches.counts)
+
+    try:
+        if is_single_pass(source):
+            record.source.add_iterator(source)
+        total = await _progress_total(progress, source, options)
+        while (item := await reader.read(deadline)) is not None:
+            first, batch = item
+            rows = range(first, first + len(batch))
+            before = len(batches)
+            try:
+                record.add(rows)
+                await batches.submit(batch, rows, timeout=deadline.remaining(), cancel=cancel)
+            except BaseException:
+                if len(batches) == before:
+                    record.remove(rows)
+                raise
+            await collect(wait=ordered)
+        while batches:
+            await collect(wait=True)
+        await batches.close()
+        record.check_end()
+        result = record.result(reader.position)
+        if not (check and (failures := record.failures())):
+            return result
+        failure = batch_error(failures[0], count=len(failures))
+        failure.load_result = result
+    except BaseException as error:
+        await _interrupt_load(producer, error, record, batches, reader, deadline)
+        raise
+    raise failure
+
+
+async def validate(
+    producer: Producer,
+    source: object,
+    skip: int,
+    cast: bool,
+    progress: Callable[[int, int | None], object] | None,
+    timeout: float | None,
+    cancel: CancelToken | None,
+    options: ReadOptions,
+) -> int:
+    """Convert all rows of a source, and return their number."""
+    deadline = Deadline(timeout, cancel)
+    rows = 0
+    record = LoadRecord(skip, None, ())
+    total = await _progress_total(progress, source, options)
+    with collect_errors() as errors:
+        reader = _open_source(producer, source, record, cast, options, errors)
+        try:
+            while (item := await reader.read(deadline)) is not None:
+                rows += len(item[1])
+                if progress is not None:
+                    await call_back(progress, skip + rows, total)
+        finally:
+            await reader.close()
+    record.check_end()
+    return rows
+
+
+async def _interrupt_load(
+    producer: Producer,
+    error: BaseException,
+    record: LoadRecord,
+    batches: InFlight[range],
+    reader: BatchReader,
+    deadline: Deadline,
+) -> None:
+    """Stop reading, wait briefly for the batches in flight, and give the error the result."""
+    seconds = shutdown.EXIT_FLUSH_TIMEOUT_S
+    if isinstance(error, InvalidArgumentError):
+        # The caller will fix the value and resume, which needs every outcome.
+        seconds = max(seconds, min(producer.policy.ack_timeout / 1e9, deadline.remaining()))
+    cancel = None if deadline.expired else deadline.cancel
+    raised = [error]
+    try:
+        await reader.close()
+        with suppress(Error):
+            record.resolve(await batches.close(seconds, cancel=cancel))
+    except BaseException as interruption:
+        raised.append(interruption)
+        record.resolve(await batches.close(0))
+        raise
+    finally:
+        result = record.result(reader.position, interrupted=True)
+        while raised:
+            # Bypasses __setattr__, because the source may raise a frozen dataclass.
+            BaseException.__setattr__(raised.pop(), "load_result", result)
+        if result.ranges:
+            logger.warning("%r: the load was interrupted: %s", producer, result)
+
+
+def _open_source(
+    producer: Producer,
+    source: object,
+    record: LoadRecord,
+    cast: bool,
+    options: ReadOptions,
+    errors: list[DataError] | None = None,
+) -> BatchReader:
+    split = partial(iter_batches, schema=producer.schema, grant=producer.grant, options=options)
+    split = partial(split, cast=cast, skip=record.skip, seen=record.source, errors=errors)
+    return BatchReader(source, split)
+
+
+async def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:
+    """Check the progress callback, if there is one, and count the source's rows for it."""
+    if progress is None:
+        return None
+    check_callback(progress, "progress")
+    total: int | None = await to_thread(count_rows, source, options)
+    return total

@@ -1,0 +1,311 @@
+"""Splitting any source into numbered batches that fit a producer's grant."""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence, Sized
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.convert import (
+    CoreOptions,
+    convert_arrow,
+    convert_text,
+    infer_columns,
+    relocate,
+)
+from nervix_ffi._data.models import as_dict
+from nervix_ffi._data.pandas import unwrap_frame
+from nervix_ffi._data.rows import Row, convert_rows, snapshot
+from nervix_ffi._data.schema import Schema
+from nervix_ffi._load.cursors import is_cursor, read_cursor
+from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options
+from nervix_ffi._load.paths import InputFile, find_files, is_file, is_pipe
+from nervix_ffi._load.source import SourceRecord
+from nervix_ffi._load.tables import is_table, read_table, read_table_file
+from nervix_ffi._load.text import TextReader
+from nervix_ffi._native.marshal import BudgetError
+from nervix_ffi._results.submission import Grant
+from nervix_ffi.errors import DataError
+
+#: Larger batches are no faster, and a failed one takes more rows with it.
+BATCH_ROWS = 16_384
+#: The memory for one conversion, in batch limits. A BOOL takes a byte until it is packed.
+BUDGET_BATCHES = 8
+#: A dry run ends at this many errors.
+MAX_ERRORS = 20
+
+Batches = Iterator[tuple[int, Batch]]
+
+
+def iter_batches(
+    source: object,
+    schema: Schema,
+    grant: Grant,
+    *,
+    options: ReadOptions,
+    cast: bool = True,
+    skip: Sequence[range] = (),
+    start: int = 0,
+    seen: SourceRecord | None = None,
+    errors: list[DataError] | None = None,
+) -> Batches:
+    """Yield ``(first_row, batch)`` for the rows outside ``skip``, numbered from ``start``.
+
+    ``skip`` is sorted and disjoint. If the source raises, the rows taken so far are yielded first.
+    So are the rows before a bad one, unless it is in the very first batch. With ``errors``, from
+    ``collect_errors``, bad rows are recorded and passed over.
+    """
+    seen = seen or SourceRecord()
+    return _Splitter(schema, grant, options, cast, skip, start, seen, errors).split_all(source)
+
+
+def is_single_pass(source: object) -> bool:
+    """Return whether the source is an iterator. Files can be rewound, and cursors executed."""
+    if is_file(source) or is_cursor(source):
+        return False
+    return isinstance(source, (Iterator, AsyncIterator)) or hasattr(source, "read_next_batch")
+
+
+@contextmanager
+def collect_errors() -> Iterator[list[DataError]]:
+    """Provide a list for a dry run's errors. The block raises the first, with the others."""
+    errors: list[DataError] = []
+    try:
+        yield errors
+    except DataError as error:
+        if not errors:
+            raise
+        errors.append(error)
+    if errors:
+        errors[0].others = tuple(errors[1:])
+        raise errors[0]
+
+
+def count_rows(source: Any, options: ReadOptions) -> int | None:
+    """Return the number of rows of a source if that is known without reading them."""
+    if is_table(source):  # len() of a lazy relation would run its query.
+        in_memory = type(source).__name__ in ("Table", "RecordBatch", "DataFrame", "Batch")
+        return len(source) if in_memory and isinstance(source, Sized) else None
+    if isinstance(source, (list, tuple)):
+        counts = [count_rows(item, options) if as_dict(item) is None else 1 for item in source]
+        return None if None in counts else sum(filter(None, counts))
+    if is_file(source) and "://" not in str(source):
+        with suppress(OSError, ValueError, ImportError):  # Reading the source reports these.
+            files = find_files(source, options.get("format"))
+            if all(file.format == "parquet" and file.is_regular for file in files):
+                from pyarrow.parquet import read_metadata
+
+                return sum(read_metadata(file.name).num_rows for file in files)
+    return None
+
+
+class _Splitter:
+    """Tracks the row number and the batch size across the parts of one source."""
+
+    def __init__(
+        self,
+        schema: Schema,
+        grant: Grant,
+        options: ReadOptions,
+        cast: bool,
+        skip: Sequence[range],
+        start: int,
+        seen: SourceRecord,
+        errors: list[DataError] | None,
+    ) -> None:
+        self._schema = schema
+        self._options = options
+        self._core_options = to_core_options(options, cast)
+        self._core_options["max_bytes"] = BUDGET_BATCHES * grant.max_batch_bytes
+        self._seen = seen
+        self._errors = errors
+        self._skip = deque(skip)
+        self._position = start
+        #: A row that is known to be bad. The next batch ends before it.
+        self._bad_row = start
+        self._max_bytes = grant.max_batch_bytes
+        self._max_rows = self._batch_rows = min(BATCH_ROWS, grant.max_batch_rows)
+        self._too_large = f"the row exceeds the batch limit of {self._max_bytes} bytes"
+
+    def split_all(self, source: Any) -> Batches:
+        yield from self._split(source, is_whole_source=True)
+        self._seen.rows = self._position
+
+    def _split(self, source: Any, *, is_whole_source: bool = False) -> Batches:
+        source = unwrap_frame(source)
+        if is_file(source):
+            yield from self._split_files([source], is_whole_source)
+        elif is_table(source):
+            check_applicable(self._options, None)
+            for table in read_table(source, self._position):
+                yield from self._split_part(table, self._core_options)
+        elif is_cursor(source):
+            yield from self._split_items(read_cursor(source))
+        elif (
+            isinstance(source, bytes)
+            or as_dict(source) is not None
+            or not isinstance(source, Iterable)
+        ):
+            raise TypeError(
+                f"load a path, a table or an iterable of rows, not {type(source).__name__}"
+            )
+        elif isinstance(source, (list, tuple, set)) and all(map(is_file, source)):
+            paths = sorted(source, key=str) if isinstance(source, set) else source
+            yield from self._split_files(paths, is_whole_source)
+        elif isinstance(source, list) and set(map(type, source)) == {dict}:
+            yield from self._split_rows(source)
+        else:
+            yield from self._split_items(iter(source))
+
+    def _split_items(self, items: Iterator[Any]) -> Batches:
+        """Split an iterator in which runs of rows may alternate with tables and files."""
+        exhausted = False
+        while not exhausted:
+            rows: list[Row] = []
+            others, failure = [], None
+            try:
+                for item in items:
+                    if (row := as_dict(item)) is None:
+                        others.append(item)
+                        break
+                    rows.append(snapshot(row))
+                    if len(rows) >= self._batch_rows:
+                        break
+                else:
+                    exhausted = True
+            except BaseException as error:
+                failure = error  # Raised after the rows, which the iterator cannot repeat.
+            yield from self._split_rows(rows)
+            if failure is not None:
+                raise failure
+            for item in others:
+                if not (is_file(item) or is_table(item)):
+                    kind = type(item).__name__
+                    raise TypeError(f"row {self._position} is of type {kind}, not a dict or model")
+                yield from self._split(item)
+
+    def _split_rows(self, rows: list[Row]) -> Batches:
+        if rows:
+            check_applicable(self._options, None)
+        return self._split_part(rows, self._core_options)
+
+    def _split_files(self, sources: Sequence[object], is_whole_source: bool) -> Batches:
+        # Listed up front, so that a wrong name fails before anything is sent.
+        files = [
+            file for source in sources for file in find_files(source, self._options.get("format"))
+        ]
+        for file in files:
+            check_applicable(self._options, file.format)
+        self._seen.add_files([file.start for file in files], is_whole_source=is_whole_source)
+        for source in sources:
+            if is_pipe(source) or source == "-":
+                self._seen.add_iterator(sys.stdin if source == "-" else source)
+        for file in files:
+            if file.format in TEXT_FORMATS:
+                yield from self._split_text(file)
+                continue
+            options, origin = {**self._core_options, "partitions": file.partitions}, self._position
+            for table in read_table_file(file):
+                yield from self._split_part(table, options, file.name, origin)
+
+    def _split_text(self, file: InputFile) -> Batches:
+        with file.open() as stream:
+            reader = TextReader(file, stream, self._options, self._core_options)
+            convert = partial(convert_text, self._schema)
+            while not reader.done:
+                limit, skipped = self._next_run()
+                try:
+                    pointer, report = reader.parse(convert, max_rows=limit, skip=skipped)
+                    batch = Batch(self._schema, pointer)
+                    if len(batch) == 1 and len(batch.ipc) > self._max_bytes:
+                        # Consume the header, so that the error has the row's own line.
+                        reader.advance(reader.parse(infer_columns, max_rows=0), 0)
+                        raise reader.error(self._too_large)
+                except DataError as error:
+                    if skipped or (error.row == reader.row and not reader.can_skip_row()):
+                        raise
+                    self._recover(error, reader.row, limit)
+                    continue
+                self._adapt_batch_rows(batch)
+                if batch and len(batch.ipc) > self._max_bytes:
+                    continue  # Retry with fewer rows.
+                if batch:
+                    yield self._position, batch
+                reader.advance(report, limit)
+                self._position += report["rows"]
+
+    def _split_part(
+        self, part: Any, options: CoreOptions, file: str | None = None, origin: int = 0
+    ) -> Batches:
+        """Split a list of dicts or a record batch. Errors count rows from ``origin``."""
+        start = self._position
+        while (offset := self._position - start) < len(part):
+            limit, skipped = self._next_run()
+            count = min(limit, len(part) - offset)
+            if not skipped:
+                row = self._position - origin
+                try:
+                    batch = self._convert(part[offset : offset + count], options)
+                except DataError as error:
+                    self._recover(relocate(error, file, row), row, count)
+                    continue
+                self._adapt_batch_rows(batch)
+                if len(batch.ipc) > self._max_bytes:
+                    continue  # Retry with fewer rows.
+                yield self._position, batch
+            self._position += count
+
+    def _convert(self, rows: Any, options: CoreOptions) -> Batch:
+        convert = convert_rows if isinstance(rows, list) else convert_arrow
+        batch = Batch(self._schema, convert(self._schema, rows, options))
+        if len(batch) == 1 and len(batch.ipc) > self._max_bytes:
+            raise DataError(self._too_large, row=0)
+        return batch
+
+    def _recover(self, error: DataError, first_row: int, count: int) -> None:
+        """Prepare the next attempt after ``count`` rows failed to convert, or raise the error."""
+        if isinstance(error, BudgetError):
+            if count > 1:
+                self._batch_rows = max(1, min(count, self._batch_rows) // BUDGET_BATCHES)
+                return
+            error = DataError(
+                self._too_large,
+                file=error.file,
+                row=first_row,
+                line=error.line,
+                column=error.column,
+            )
+        if error.row is None or (self._errors is None and self._position == 0):
+            raise error from None
+        if error.row > first_row:
+            self._bad_row = self._position + error.row - first_row
+            return
+        error._source_row = self._position
+        if self._errors is None or len(self._errors) + 1 >= MAX_ERRORS:
+            raise error from None
+        self._errors.append(error)
+        self._skip.appendleft(range(self._position, self._position + 1))
+
+    def _next_run(self) -> tuple[int, bool]:
+        """Return how many rows to take next, and whether they are skipped."""
+        while self._skip and self._skip[0].stop <= self._position:
+            self._skip.popleft()
+        stop = self._position + self._batch_rows
+        if self._skip:
+            if self._position in self._skip[0]:
+                return self._skip[0].stop - self._position, True
+            stop = min(stop, self._skip[0].start)
+        if self._bad_row > self._position:
+            stop = min(stop, self._bad_row)
+        return stop - self._position, False
+
+    def _adapt_batch_rows(self, batch: Batch) -> None:
+        """Size the next batch from this one, aiming a little below the byte limit."""
+        size = len(batch.ipc)
+        estimate = int(0.9 * len(batch) * self._max_bytes / size)
+        if size > self._max_bytes or estimate > self._batch_rows:
+            self._batch_rows = max(1, min(self._max_rows, estimate))

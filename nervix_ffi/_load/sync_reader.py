@@ -1,0 +1,33 @@
+"""Reading the source of a load in the calling thread. ``aio_reader.py`` is the asyncio form."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from nervix_ffi._data.batch import Batch
+    from nervix_ffi._native.deadline import Deadline
+
+
+class BatchReader:
+    """Reads the source of a load in the calling thread."""
+
+    def __init__(self, source: object, split: Callable[..., Iterator[tuple[int, Batch]]]) -> None:
+        if isinstance(source, AsyncIterable) and not isinstance(source, Iterable):
+            raise TypeError("a blocking producer cannot load an async iterable; use nervix_ffi.aio")
+        self._batches = split(source)
+        #: The number of the first row that is not known to have been taken from the source.
+        self.position = 0
+
+    def read(self, deadline: Deadline) -> tuple[int, Batch] | None:
+        """Return the next batch and the number of its first row, or None at the end."""
+        deadline.check("the load did not finish")
+        item = next(self._batches, None)
+        if item is not None:
+            self.position = item[0] + len(item[1])
+        return item
+
+    def close(self) -> None:
+        """Release the source, which a traceback would otherwise keep open."""
+        self._batches = iter(())

@@ -1,0 +1,123 @@
+"""What happens to unfinished batches and buffered rows when their owner or the process ends."""
+
+from __future__ import annotations
+
+import atexit
+import sys
+import weakref
+from contextlib import ExitStack, suppress
+from typing import Any, Protocol
+
+from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._util.platform import register_at_fork
+from nervix_ffi.errors import Error
+
+#: How long to wait for batches in flight after an exception, a cancellation or the program's end.
+EXIT_FLUSH_TIMEOUT_S = 2.0
+
+
+class Unfinished(Protocol):
+    """The native state of a producer or a writer. It must not refer to its owner."""
+
+    def start_flush(self) -> object:
+        """Start sending whatever is buffered. Never waits."""
+
+    def wait(self, deadline: Deadline) -> None:
+        """Block until everything has an outcome, also if the owner belongs to an event loop."""
+
+    def report(self, event: str) -> None:
+        """Warn about whatever is not known to be completed. Never waits."""
+
+
+#: Whether the exit flush has begun. A call that adds work from then on must pass it to ``finish``.
+started = False
+
+_tracked: weakref.WeakKeyDictionary[Unfinished, weakref.finalize[Any, Any]] = (
+    weakref.WeakKeyDictionary()
+)
+#: Reported at exit, so that the collection of their owners need not repeat it.
+_finished: weakref.WeakSet[Unfinished] = weakref.WeakSet()
+_waited_s = 0.0
+_has_multiprocessing_hook = False
+
+
+def exit_flush_timeout(error: BaseException) -> float:
+    """Return how long to keep flushing after the error has interrupted ``close``."""
+    # A timeout, a token or Ctrl-C asks to end this very flush.
+    return 0 if isinstance(error, (Error, KeyboardInterrupt)) else EXIT_FLUSH_TIMEOUT_S
+
+
+def track(owner: object, state: Unfinished) -> weakref.finalize[Any, Any]:
+    """Flush ``state`` at exit, or report it if ``owner`` is collected first.
+
+    Returns:
+        The finalizer. Detach it once everything has been reported.
+    """
+    finalizer = weakref.finalize(owner, _discard, state)
+    finalizer.atexit = False
+    _tracked[state] = finalizer
+    _hook_multiprocessing()
+    return finalizer
+
+
+def finish(*states: Unfinished) -> None:
+    """Flush within what is left of the exit's time limit, then report the rest."""
+    global _waited_s
+    seconds = max(0.0, EXIT_FLUSH_TIMEOUT_S - _waited_s)
+    deadline = Deadline(seconds, None)
+    with ExitStack() as reports:  # Neither Ctrl-C nor a failing callback skips a report.
+        for state in states:
+            reports.callback(state.report, "was still open at exit")
+            _finished.add(state)
+        try:
+            for state in states:
+                state.start_flush()
+            for state in states:
+                with suppress(Error):
+                    state.wait(deadline)
+        finally:
+            _waited_s += seconds - deadline.remaining()
+
+
+def _discard(state: Unfinished) -> None:
+    # One that is not tracked belongs to the parent process.
+    if state in _tracked and state not in _finished:
+        state.report("was discarded")
+
+
+def _run() -> None:
+    global started
+    if not started:
+        started = True
+        states = [reference() for reference in _tracked.keyrefs()]
+        finish(*(state for state in states if state is not None and _tracked[state].alive))
+
+
+def _hook_multiprocessing() -> None:
+    """Run in a child of ``multiprocessing`` too, which may leave without calling atexit hooks."""
+    global _has_multiprocessing_hook
+    util = sys.modules.get("multiprocessing.util")
+    if util is None or _has_multiprocessing_hook:
+        return
+
+    def run_in_child() -> None:
+        if sys.modules["multiprocessing"].parent_process() is not None:
+            _run()
+
+    def add_finalizer(_: object) -> None:
+        util.Finalize(None, run_in_child, exitpriority=-1)
+
+    add_finalizer(None)
+    util.register_after_fork(_run, add_finalizer)  # A new child starts with no finalizers.
+    _has_multiprocessing_hook = True
+
+
+def _reset() -> None:
+    global started, _waited_s
+    started = False
+    _waited_s = 0.0
+    _tracked.clear()
+
+
+atexit.register(_run)
+register_at_fork(after_in_child=_reset)

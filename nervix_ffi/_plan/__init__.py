@@ -1,0 +1,1 @@
+"""The feature behind ``Session.plan`` and ``Session.run_script``: scripts of statements."""

@@ -1,1 +1,0 @@
-"""Waiting and bookkeeping shared by the blocking and asyncio APIs."""

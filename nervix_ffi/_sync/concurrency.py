@@ -1,0 +1,23 @@
+"""Scheduling for the blocking API. ``aio/_concurrency.py`` has the same names for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from nervix_ffi._util.callbacks import call_back, call_handler, check_callback
+
+if TYPE_CHECKING:
+    from nervix_ffi._data.batch import Batch
+
+__all__ = ["call_back", "call_handler", "check_callback", "convert", "to_thread"]
+
+
+def to_thread(function: Callable[..., Any], *arguments: object) -> Any:
+    """Call a blocking function in the calling thread."""
+    return function(*arguments)
+
+
+def convert(to_batch: Callable[[Any], Batch], data: object) -> Batch:
+    """Convert data in the calling thread."""
+    return to_batch(data)

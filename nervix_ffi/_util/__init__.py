@@ -1,0 +1,67 @@
+"""Helpers that do not touch the library. Programs may import these besides public names."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from types import FunctionType
+from typing import Any
+
+from nervix_ffi._util.callbacks import call_handler, check_callback
+from nervix_ffi._util.platform import (
+    make_private,
+    register_at_fork,
+    replace_process,
+    try_lock,
+    use_utf8_pipes,
+)
+from nervix_ffi._util.text import escape_controls, one_line, printable_text
+
+__all__ = [
+    "call_handler",
+    "check_callback",
+    "escape_controls",
+    "make_private",
+    "one_line",
+    "printable_text",
+    "publish",
+    "register_at_fork",
+    "relaunch_with_library",
+    "try_lock",
+    "use_utf8_pipes",
+]
+
+
+def publish(namespace: dict[str, Any]) -> None:
+    """Make a module's exports name it in reprs, tracebacks and pickles, which outlive a layout."""
+    for name in namespace["__all__"]:
+        export = namespace[name]
+        if isinstance(export, (type, FunctionType)) and "._" in export.__module__:
+            export.__module__ = namespace["__name__"]
+
+
+def relaunch_with_library(path: str | None) -> None:
+    """Restart this program on another client library, unless it already uses that one.
+
+    ``python -m`` imports the package, and with it the library, before any option is parsed.
+
+    Raises:
+        ImportError: The library cannot be loaded.
+    """
+    if path == "":  # Probably an unset shell variable. It would select the bundled library.
+        raise ImportError("--library is empty; pass the path of a client library")
+    if path is None or os.environ.get("NERVIX_CLIENT_LIBRARY") == path:
+        return
+    environment = {**os.environ, "NERVIX_CLIENT_LIBRARY": path}
+    # After the restart, a failed import could only be reported as a traceback.
+    trial = subprocess.run(
+        [sys.executable, "-c", "import nervix_ffi"],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if trial.returncode != 0:
+        raise ImportError(trial.stderr.strip().rpartition("\n")[2] or f"cannot load {path}")
+    replace_process([sys.executable, *sys.orig_argv[1:]], environment)

@@ -1,0 +1,1 @@
+"""The feature behind ``Producer.writer``: single rows, which the core collects into batches."""

@@ -1,0 +1,105 @@
+"""Delivery of a writer's failures on the event loop, in the context that created the writer."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import weakref
+from collections.abc import Callable
+from contextvars import Context, copy_context
+from functools import partial
+from typing import TYPE_CHECKING
+
+from nervix_ffi._native import shutdown
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import lib
+from nervix_ffi._writer import sync_reporter as blocking
+from nervix_ffi._writer.sync_reporter import FailureReport, Flush, take_failures
+from nervix_ffi.aio._wait import watch
+
+if TYPE_CHECKING:
+    from nervix_ffi._data.schema import Schema
+    from nervix_ffi._ffi import CData
+    from nervix_ffi._writer.results import FailedRows
+    from nervix_ffi.errors import Error
+
+__all__ = ["Flush", "Reporter", "take_failures"]
+
+
+class Reporter(blocking.Reporter):
+    """Runs one async callback at a time, so that a slow one causes backpressure."""
+
+    def __init__(
+        self,
+        name: str,
+        pointer: CData,
+        schema: Schema,
+        on_failure: Callable[[FailedRows], object] | None,
+    ) -> None:
+        super().__init__(name, pointer, schema, on_failure)
+        self._context = copy_context()
+        self._watching_loop: weakref.ref[asyncio.AbstractEventLoop] | None = None
+        self._running: tuple[asyncio.Future[object], FailureReport] | None = None
+
+    def watch(self) -> None:
+        """Have the core wake the running loop for the next failure."""
+        loop = weakref.ref(asyncio.get_running_loop())
+        if self._watching_loop != loop and not self._is_busy():
+            self._watching_loop = loop
+            handle = Handle("writer", self._pointer)
+            arguments = handle, lib.nxx_writer_wait_failure, TOKEN
+            self._new_context().run(watch, *arguments, on_done=self._on_wake)
+
+    def _on_wake(self, error: Error | None) -> None:
+        self._watching_loop = None
+        if error is not None:  # The writer has ended.
+            return
+        try:
+            self.deliver()
+        finally:
+            self.watch()
+
+    def _is_busy(self) -> bool:
+        if self._running is not None and self._running[0].get_loop().is_closed():
+            self._running[1].settle(handled=False)
+            self._running = None
+        return self._running is not None
+
+    def _new_context(self) -> Context:
+        return self._context.copy()
+
+    def _deliver_next(self) -> None:
+        if not self._is_busy() and (_has_running_loop() or shutdown.started):
+            super()._deliver_next()
+
+    def _finish(self, delivery: FailureReport, result: object) -> None:
+        if not inspect.isawaitable(result):
+            super()._finish(delivery, result)
+        elif not _has_running_loop():  # At exit.
+            if inspect.iscoroutine(result):
+                result.close()
+            self._leave_unhandled(delivery, None)
+        else:
+            task = asyncio.ensure_future(result)
+            self._running = task, delivery
+            task.add_done_callback(partial(self._on_task_done, delivery))
+
+    def _on_task_done(self, delivery: FailureReport, task: asyncio.Future[object]) -> None:
+        try:
+            super()._finish(delivery, task.result())
+        except asyncio.CancelledError:
+            self._leave_unhandled(delivery, None)
+        except Exception as error:
+            self._leave_unhandled(delivery, error)
+        finally:
+            delivery.settle(handled=False)
+            self._running = None
+            self.watch()
+
+
+def _has_running_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

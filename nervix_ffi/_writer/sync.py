@@ -1,0 +1,375 @@
+# Made by `python tools/codegen/make_sync.py` from _writer/aio.py. Do not edit.
+"""A writer passes single rows to the core, which collects them into batches and sends them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from nervix_ffi._native import shutdown
+from nervix_ffi._native.deadline import CancelToken, Deadline
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.log import IN_HANDLER
+from nervix_ffi._native.marshal import check, require
+from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.wait import wait
+from nervix_ffi._results.submission import SubmissionOutcome, batch_error, read_submission_outcome
+from nervix_ffi._sync.concurrency import check_callback
+from nervix_ffi._util.pickling import Uncopyable
+from nervix_ffi._util.text import printable_name
+from nervix_ffi._writer.packer import RowPacker
+from nervix_ffi._writer.results import FailedRows, WriterStats
+from nervix_ffi._writer.sync_reporter import Flush, Reporter, take_failures
+from nervix_ffi.errors import (
+    DataError,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+    ReopenRequiredError,
+)
+
+if TYPE_CHECKING:
+    from nervix_ffi._data.models import RowLike
+    from nervix_ffi._ffi import CData
+    from nervix_ffi._sync.producer import Producer
+
+#: Stands for any larger limit, such as an infinite linger time.
+_MAX_LIMIT = 2**63 - 1
+
+
+class Writer(Uncopyable):
+    """A buffer that sends single rows in batches, created by ``Producer.writer``.
+
+    >>> producer = session.open_producer("till")
+    >>> with producer.writer() as writer:
+    ...     receipt = writer.write({"item": "lamp", "cents": 4200})
+    >>> writer.stats().completed
+    1
+
+    The end of the block closes the writer. If the block raises, the writer flushes for up to two
+    seconds and reports the remaining rows. Threads can share it. See the guide "Single events".
+
+    Attributes:
+        producer: The producer that sends the batches.
+    """
+
+    def __init__(
+        self,
+        producer: Producer,
+        *,
+        linger: float,
+        batch_rows: int,
+        buffer_batches: int,
+        ordered: bool,
+        cast: bool,
+        on_failure: Callable[[FailedRows], object] | None,
+    ) -> None:
+        require("nxx_producer_writer", "a writer")
+        if not linger >= 0:
+            raise InvalidArgumentError(f"linger must be 0 or more seconds, not {linger}")
+        if not (batch_rows >= 1 and buffer_batches >= 1):
+            raise InvalidArgumentError("batch_rows and buffer_batches must be at least 1")
+        if on_failure is not None:
+            check_callback(on_failure, "on_failure")
+        options = (
+            int(min(linger * 1e9, _MAX_LIMIT)),
+            int(min(batch_rows, _MAX_LIMIT)),
+            int(min(buffer_batches, _MAX_LIMIT)),
+            bool(ordered),
+            bool(producer._reopens),
+        )
+        writer = Owner("nxx_writer", lib.nxx_writer_free)
+        check(lib.nxx_producer_writer(producer._handle.pointer, *options, writer.address))
+        self.producer = producer
+        self._pointer = writer.pointer
+        self._packer = RowPacker(producer.schema, cast, self._pointer)
+        self._append = self._packer.append
+        name = printable_name(f"{producer.domain}.{producer.name}")
+        self._reporter = Reporter(name, self._pointer, producer.schema, on_failure)
+        #: The receipt of a recent batch. The core checks whether that batch is still open.
+        self._receipt: Receipt | None = None
+        self._finalizer = shutdown.track(self, self._reporter)
+
+    def __repr__(self) -> str:
+        return f"<Writer of {self.producer!r} pending={self.stats().pending}>"
+
+    def __enter__(self) -> Writer:
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        if kind is None:
+            self.close()
+        else:
+            self._abort(Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
+
+    def write(
+        self, row: RowLike, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> Receipt:
+        """Validate a row and copy it to the buffer. This waits only while the buffer is full.
+
+        If this raises an Error, the row was not buffered and no other row is affected. After any
+        other interruption, such as Ctrl-C, the row is buffered once or not at all.
+
+        Args:
+            row: A dict, a dataclass, a NamedTuple or a pydantic model.
+            timeout: Seconds to wait for room. None waits as long as the backpressure lasts.
+            cancel: A token that ends the wait.
+
+        Returns:
+            A receipt, whose ``result`` waits for the row's outcome. It is safe to discard.
+
+        Raises:
+            DataError: The row does not match the producer's schema, or exceeds its grant.
+            DeadlineError: The buffer was still full when the timeout expired.
+            ClosedError: The writer or its producer was closed.
+            ReopenRequiredError: The domain was stopped, or the ingestor changed.
+        """
+        receipt = self._receipt
+        if receipt is not None and self._append(receipt._batch, row):
+            return receipt
+        packed = self._packer.pack(row)
+        if receipt is not None and lib.nxx_writer_append(
+            self._pointer, receipt._batch, packed, len(packed)
+        ):
+            return receipt
+        return self._write(packed, Deadline(timeout, cancel))
+
+    def poll(self, timeout: float | None = 0, *, cancel: CancelToken | None = None) -> int:
+        """Deliver the failures that have arrived, or else wait for one.
+
+        Every other call of the writer or its producer delivers them too, and so does an event
+        loop. Call this in a blocking program that would otherwise be idle.
+
+        Args:
+            timeout: Seconds to wait for a failure. None waits forever.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The number of failed batches that were passed to ``on_failure`` or logged meanwhile.
+
+        Raises:
+            ClosedError: The writer was closed, and no failures remain.
+            ReopenRequiredError: The producer has ended, and no failures remain.
+        """
+        deadline = Deadline(timeout, cancel)
+        reporter = self._reporter
+        before = reporter.delivered
+        try:
+            if reporter.delivered == before:
+                self._wait(self._pointer, lib.nxx_writer_wait_failure, deadline, TOKEN)
+        except DeadlineError:
+            Deadline(None, cancel).check("no failure has arrived")
+        reporter.deliver()
+        return reporter.delivered - before
+
+    def flush(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
+        """Send the buffered rows now, and wait until every row written so far is reported.
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Raises:
+            BatchFailed: Rows were not completed, and ``on_failure`` did not handle them. Every
+                flush that waited for them raises, or else the next one. See its ``failed_rows``.
+            DeadlineError: The timeout expired. The rows stay buffered or in flight.
+        """
+        deadline = Deadline(timeout, cancel)
+        flush = self._start_flush()
+        self._drain(flush, deadline)
+        _raise_failures(flush)
+
+    def close(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
+        """Flush and close the writer, but not its producer. It is safe to close it again.
+
+        If the wait ends early, buffered rows are reported as not admitted, and rows in flight as
+        unknown. Without ``on_failure`` that is a warning, and ``flush`` then raises with the rows.
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Raises:
+            BatchFailed: Rows were not completed, as in ``flush``.
+            DeadlineError: The timeout expired.
+        """
+        deadline = Deadline(timeout, cancel)
+        flush = self._start_flush()
+        try:
+            self._close(flush, deadline)
+        except BaseException as error:
+            seconds = min(shutdown.exit_flush_timeout(error), deadline.remaining())
+            self._abort(Deadline(seconds, None))
+            raise
+        try:
+            _raise_failures(flush)
+        finally:
+            self._release()
+
+    def stats(self) -> WriterStats:
+        """Count the rows that were written, by state. This also works after ``close``.
+
+        Returns:
+            The counts since the writer was created.
+        """
+        return self._reporter.stats()
+
+    def _write(self, packed: bytes, deadline: Deadline) -> Receipt:
+        """Do whatever the fast path cannot: deliver failures, wait for room, start a batch."""
+        reporter = self._reporter
+        reporter.watch()
+        if not IN_HANDLER.get():
+            reporter.deliver()
+        # A callback or a log handler must not wait for room that its own return would make.
+        overfill = reporter.is_delivering()
+        native = Owner("nxx_receipt", lib.nxx_receipt_free)
+        arguments = packed, len(packed), overfill, TOKEN, native.address
+        try:
+            self._wait(self._pointer, lib.nxx_writer_write, deadline, *arguments)
+        except InvalidArgumentError as error:
+            raise DataError(str(error)) from None
+        receipt = self._receipt = Receipt(self, native.pointer)
+        if shutdown.started and not overfill:
+            shutdown.finish(reporter)
+        return receipt
+
+    def _wait(
+        self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
+    ) -> None:
+        """Make a native call, and deliver failures while it waits."""
+        handle = Handle("writer", pointer, self.producer._ledger.log)
+        try:
+            wait(handle, function, deadline, *arguments, between=self._reporter.deliver)
+        except ReopenRequiredError as error:  # It is final, so this only adds the reason.
+            self.producer._reopen_or_raise(self.producer._handle, error, deadline)
+            raise
+        finally:
+            handle.log = None  # A traceback must not keep the session connected.
+
+    def _start_flush(self) -> Flush:
+        if self._reporter.is_delivering():
+            raise RuntimeError("cannot flush or close a writer while it delivers a failure")
+        return self._reporter.start_flush()
+
+    def _drain(self, flush: Flush, deadline: Deadline) -> None:
+        self._reporter.deliver()
+        self._wait(flush.pointer, lib.nxx_writer_flush_wait, deadline, True, TOKEN)
+
+    def _close(self, flush: Flush, deadline: Deadline) -> None:
+        self._drain(flush, deadline)  # Meanwhile on_failure can still write.
+        lib.nxx_writer_close(self._pointer)
+        lib.nxx_writer_flush_extend(flush.pointer)
+        self._drain(flush, deadline)
+
+    def _abort(self, deadline: Deadline) -> None:
+        """Flush briefly and report what is left, while another exception propagates."""
+        flush = self._reporter.start_flush()
+        try:
+            with suppress(Error):
+                self._close(flush, deadline)
+        finally:
+            lib.nxx_writer_abort(self._pointer)
+            try:
+                lib.nxx_writer_flush_extend(flush.pointer)
+                with suppress(Error):  # Only a slow on_failure can delay this.
+                    self._drain(flush, Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
+            finally:
+                self._release()
+
+    def _release(self) -> None:
+        """Stop sending and warn about what is left. Never waits, so it cannot be cancelled."""
+        lib.nxx_writer_abort(self._pointer)
+        self._receipt = None  # It refers back to the writer.
+        self.producer._writers.discard(self)
+        if self._finalizer.detach():
+            self._reporter.report("was closed")
+
+
+def _raise_failures(flush: Flush) -> None:
+    failed_rows, count = take_failures([flush])
+    if count:
+        error = batch_error(failed_rows[0].outcome, count=count)
+        error.failed_rows = failed_rows
+        raise error
+
+
+class Receipt(Uncopyable):
+    """The future outcome of a row, returned by ``Writer.write``. It works like a Submission.
+
+    >>> with session.open_producer("till") as producer:
+    ...     writer = producer.writer()
+    ...     receipt = writer.write({"item": "lamp", "cents": 4200})
+    ...     receipt.result(timeout=10).completed
+    True
+
+    The receipts of rows in one batch are equal.
+    """
+
+    __slots__ = ("_batch", "_pointer", "_writer")
+
+    def __init__(self, writer: Writer, pointer: CData) -> None:
+        self._writer = writer
+        self._pointer = pointer
+        self._batch = lib.nxx_receipt_batch(pointer)
+
+    def __repr__(self) -> str:
+        return f"<Receipt {self._batch} of {self.producer.name}: {self.outcome or 'pending'}>"
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Receipt):
+            return NotImplemented
+        return self._writer is other._writer and self._batch == other._batch
+
+    def __hash__(self) -> int:
+        return hash((self._writer, self._batch))
+
+    @property
+    def producer(self) -> Producer:
+        """The producer that sends the batch."""
+        return self._writer.producer
+
+    @property
+    def identity(self) -> int:
+        """The number of the batch among those of its writer."""
+        return self._batch
+
+    @property
+    def outcome(self) -> SubmissionOutcome | None:
+        """The outcome, or None if it has not arrived. Never waits."""
+        outcome = Owner("nx_submission_outcome", lib.nx_submission_outcome_free)
+        if not lib.nxx_receipt_outcome(self._pointer, outcome.address):
+            return None
+        return read_submission_outcome(outcome.pointer)
+
+    def done(self) -> bool:
+        """Return whether the outcome has arrived. Never waits."""
+        return self.outcome is not None
+
+    def result(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
+    ) -> SubmissionOutcome:
+        """Wait for the outcome. The writer reports a failure too, because rows share batches.
+
+        Args:
+            timeout: Seconds to wait, including the linger time. None waits forever.
+            cancel: A token that ends the wait. It does not recall the row.
+            check: If false, return a failed outcome instead of raising BatchFailed.
+
+        Returns:
+            The outcome. Later calls return the same one.
+
+        Raises:
+            BatchFailed: The row was refused, failed, or has an unknown outcome.
+            DeadlineError: The timeout expired. Call ``result`` again; do not write the row again.
+        """
+        deadline = Deadline(timeout, cancel)
+        writer = self._writer
+        while (outcome := self.outcome) is None:
+            function = lib.nxx_writer_wait_batch
+            writer._wait(writer._pointer, function, deadline, self._batch, TOKEN)
+        writer._reporter.deliver()
+        if check and not outcome.completed:
+            raise batch_error(outcome)
+        return outcome
