@@ -24,6 +24,8 @@ pub(crate) struct Archives {
     steps: BTreeMap<ConnId, (ExecutionId, ArchiveStep, Limits)>,
     /// Whether each admitted upload or restore succeeded, by reference. All of them had an effect.
     pub records: HashMap<String, bool>,
+    /// The server and the limits of each execution's last step, if it was refused for its limits.
+    required_limits: HashMap<ExecutionId, (Origin, Limits)>,
     /// When each execution's local preparation last finished.
     pub prepared_at: HashMap<ExecutionId, u64>,
     /// The references of the backups whose archives were saved.
@@ -39,6 +41,13 @@ impl World {
         limits: Limits,
     ) {
         self.note(|| format!("{conn:?} begins {step:?}"));
+        if let Some((origin, required)) = self.archives.required_limits.remove(&id) {
+            let is_same_server = server_of(&step) == Some(&origin);
+            assert!(
+                !is_same_server || limits == required,
+                "outdated limits again (F-10)"
+            );
+        }
         let steps = &mut self.archives.steps;
         assert!(
             steps.values().all(|(other, ..)| *other != id),
@@ -73,6 +82,11 @@ impl World {
         if matches!((&step, &end), (ArchiveStep::Prepare(_), ArchiveEnd::Done)) {
             self.archives.prepared_at.insert(id, self.now);
         }
+        if let (Some(origin), ArchiveEnd::LimitsChanged(limits)) = (server_of(&step), &end) {
+            self.archives
+                .required_limits
+                .insert(id, (origin.clone(), *limits));
+        }
         if status == Some(UNAUTHENTICATED) {
             self.expect_shutdown();
         }
@@ -95,10 +109,7 @@ impl World {
         if self.is_faulty(4.0) {
             return ArchiveEnd::Failed("the file cannot be used".into());
         }
-        let (ArchiveStep::Upload { origin, .. }
-        | ArchiveStep::Restore { origin, .. }
-        | ArchiveStep::Download { origin, .. }) = step
-        else {
+        let Some(origin) = server_of(step) else {
             return ArchiveEnd::Done;
         };
         let node = self.node_at(origin);
@@ -121,7 +132,7 @@ impl World {
             ArchiveStep::Restore { reference, .. } => self.restore(node, reference),
             ArchiveStep::Prepare(_) => unreachable!(),
         };
-        match self.is_faulty(40.0) {
+        match self.is_faulty(55.0) {
             true => self.lose_step(true),
             false => end,
         }
@@ -143,7 +154,7 @@ impl World {
             0 => status(UNAUTHENTICATED),
             1..=30 => status(self.rng.within(1, 16) as u32),
             31..=45 => status(UNAVAILABLE),
-            46..=55 => Cause::Violation("the server did not echo the offered limits".into()),
+            46..=75 => Cause::Violation("the server did not echo the offered limits".into()),
             _ => Cause::Lost("reset by peer".into()),
         };
         ArchiveEnd::Lost { cause, fully_sent }
@@ -182,7 +193,7 @@ impl World {
         let mut message = "refused".to_owned();
         let disposition = if let Some(redirect) = self.redirect_from(node) {
             UploadDisposition::LeaderRedirect(redirect)
-        } else if self.is_faulty(20.0) {
+        } else if self.is_faulty(35.0) {
             failed(UploadFailure::QuotaExceeded)
         } else {
             message = format!("outcome of {identity}");
@@ -213,14 +224,14 @@ impl World {
         };
         let body = if let Some(to_leader) = self.redirect_from(node) {
             redirect(reference, to_leader.leader)
-        } else if self.is_faulty(15.0) {
+        } else if self.is_faulty(25.0) {
             return reply(RestoreDisposition::RestoreUploadFailed(
                 RestoreUploadFailed {
                     failure: RestoreUploadFailure::QuotaExceeded,
                     message: "refused".into(),
                 },
             ));
-        } else if self.is_faulty(15.0) {
+        } else if self.is_faulty(25.0) {
             command_failed(reference, "refused")
         } else {
             let message = format!("outcome of {reference}");
@@ -273,5 +284,14 @@ impl World {
         self.archives.saved.push(reference.to_owned());
         self.counts.transfers += 1;
         ArchiveEnd::Done
+    }
+}
+
+fn server_of(step: &ArchiveStep) -> Option<&Origin> {
+    match step {
+        ArchiveStep::Prepare(_) => None,
+        ArchiveStep::Upload { origin, .. }
+        | ArchiveStep::Restore { origin, .. }
+        | ArchiveStep::Download { origin, .. } => Some(origin),
     }
 }

@@ -233,7 +233,7 @@ impl World {
     fn prepare(&mut self, kind: Kind) -> usize {
         let serial = self.host.prepared.len();
         let query = match &kind {
-            Kind::Command if self.rng.chance(20.0) => {
+            Kind::Command if self.rng.chance(50.0) => {
                 format!(
                     "CREATE SCHEMA t{serial} (a I64);{}",
                     " ".repeat(SMALL_FRAME_BYTES)
@@ -341,7 +341,7 @@ impl World {
         if self.mix.clocks && self.rng.chance(30.0) {
             return self.follow();
         }
-        if self.mix.archives && self.rng.chance(12.0) {
+        if self.mix.archives && self.rng.chance(25.0) {
             let kind = [Kind::Upload, Kind::Backup, Kind::Restore][self.rng.index(3)].clone();
             let index = self.prepare(kind);
             self.start(Action::Execute(index));

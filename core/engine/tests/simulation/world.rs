@@ -501,6 +501,9 @@ impl World {
         let node = (0..self.cluster.nodes.len()).find(|node| uri(*node) == origin);
         let node = node.expect("an address that no seed and no server named (D-2)");
         self.note(|| format!("{conn:?} open {origin}"));
+        if !self.calm && self.rng.chance(50.0) {
+            self.change_limits(node);
+        }
         let mut link = Link {
             node,
             dialect: Dialect {
@@ -547,6 +550,11 @@ impl World {
             None if !black_holed => self.schedule(self.now + delay, SimEvent::Greet(conn)),
             None => {}
         }
+    }
+
+    fn change_limits(&mut self, node: usize) {
+        let frame = [SMALL_FRAME_BYTES, 1 << 20, 4 << 20][self.rng.index(3)];
+        self.cluster.nodes[node].limits.frame = frame;
     }
 
     fn greet(&mut self, conn: ConnId) {
@@ -1013,10 +1021,7 @@ impl World {
                 let stray = self.rng.within(1, 1_000_000) + (1 << 40);
                 self.put(conn, reply(stray, suggestions(&["unsolicited"])));
             }
-            12 | 13 => {
-                let limits = &mut self.cluster.nodes[node].limits;
-                limits.frame = [SMALL_FRAME_BYTES, 1 << 20, 4 << 20][self.rng.index(3)];
-            }
+            12 | 13 => self.change_limits(node),
             _ => {
                 if let Some(conn) = conns.first() {
                     self.cut(*conn);
