@@ -59,7 +59,8 @@ def test_command_with_subscriptions(compare: Callable[..., None]) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_calls_with_prepared_executions(compare: Callable[..., None]) -> None:
+@pytest.mark.parametrize("name", ["command", "send"])
+def test_call_with_prepared_executions(compare: Callable[..., None], name: str) -> None:
     with (
         LoopbackNode(load=SHOP_GRAPH) as node,
         node.connect() as alone,
@@ -69,15 +70,15 @@ def test_calls_with_prepared_executions(compare: Callable[..., None]) -> None:
     ):
         executions = [busy.prepare("SHOW CLUSTER STATUS;") for _ in range(EXECUTIONS)]
         rows = [{"item": "desk", "cents": 1}]
-        for name, ours, theirs in [
-            ("command", command(busy), command(alone)),
-            ("send", lambda: busy_producer.send(rows), lambda: alone_producer.send(rows)),
-        ]:
-            compare(
-                f"a {name} beside {len(executions):,} prepared executions",
-                timed(ours, calls=100),
-                "with none",
-                timed(theirs, calls=100),
-                goal="time ≤ 1.1",
-                rounds=30,
-            )
+        ours, theirs = {
+            "command": (command(busy), command(alone)),
+            "send": (lambda: busy_producer.send(rows), lambda: alone_producer.send(rows)),
+        }[name]
+        compare(
+            f"a {name} beside {len(executions):,} prepared executions",
+            timed(ours, calls=100),
+            "with none",
+            timed(theirs, calls=100),
+            goal="time ≤ 1.1",
+            rounds=30,
+        )
