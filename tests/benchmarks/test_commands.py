@@ -8,13 +8,26 @@ from contextlib import suppress
 import pytest
 
 import nervix_ffi
-from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
+from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.echo import echo
 from tests.benchmarks.support import timed
 from tests.support import GRAPH, TIMEOUT_S, connect
 
 SUBSCRIPTIONS = 1000
 EXECUTIONS = 50_000
+
+#: It has no emitter, so a batch completes without a consumer.
+TILL_GRAPH = """
+CREATE UNPACED DOMAIN shop;
+USE shop;
+CREATE SCHEMA sale (item STRING, cents I64);
+CREATE RELAY sales SCHEMA sale UNBRANCHED;
+CREATE CLIENT PRODUCER INGESTOR till FROM SCHEMA sale
+  MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s
+  ON QUIESCE SUSPEND TIMESTAMP NOW
+  TO sales INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
+START;
+"""
 
 
 def command(session: nervix_ffi.Session) -> Callable[[], object]:
@@ -62,7 +75,7 @@ def test_command_with_subscriptions(compare: Callable[..., None]) -> None:
 @pytest.mark.parametrize("name", ["command", "send"])
 def test_call_with_prepared_executions(compare: Callable[..., None], name: str) -> None:
     with (
-        LoopbackNode(load=SHOP_GRAPH) as node,
+        LoopbackNode(load=TILL_GRAPH) as node,
         node.connect() as alone,
         node.connect() as busy,
         alone.open_producer("till") as alone_producer,
