@@ -55,7 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start the slow Rust tests first, and disable timeouts in stress runs."""
-    slow = ("tests/stress", "tests/faults", "tests/scale", "tests/packaging")
+    slow = ("tests/stress", "tests/faults", "tests/programs/ray", "tests/packaging")
     items.sort(
         key=lambda item: (item.path.name != "test_rust.py", not item.nodeid.startswith(slow))
     )

@@ -40,12 +40,12 @@ STRESS_TESTS = {
     ),
     "chaos": StressTest(
         "random faults under commands, subscriptions and transactions, from hundreds of seeds",
-        f"{TESTS} -n auto tests/faults/test_chaos.py tests/integration/test_transactions.py "
-        "-k random",
+        f"{TESTS} -n auto tests/faults/test_chaos.py "
+        "tests/binding/transaction/test_transaction.py -k random",
     ),
     "ray": StressTest(
         "Ray writes on three local Ray nodes, while workers, nodes and servers fail",
-        f"{TESTS} tests/scale/faults.py",
+        f"{TESTS} tests/programs/ray/faults.py",
     ),
     "interruptions": StressTest(
         "Ctrl-C at every possible point of every public method",

@@ -51,13 +51,13 @@ PROGRAMS = [
 #: The tests of the installed package. The others need development tools or the source tree.
 PORTABLE_TESTS = [
     "tests/test_platform.py",
-    "tests/unit",
-    "--ignore=tests/unit/test_builder.py",
-    "--ignore=tests/unit/test_public_api.py",
-    "tests/integration",
-    "tests/cli",
+    "tests/binding",
+    "--ignore=tests/binding/native/test_builder.py",
+    "--ignore=tests/binding/test_public_api.py",
+    "tests/features",
+    "tests/programs",
+    "--ignore=tests/programs/ray",
     "tests/conformance/probes",
-    "tests/conformance/test_paced_simulation.py",
     "tests/conformance/test_server.py",
     "tests/faults/hostile/test_tls.py",
 ]

@@ -1,4 +1,4 @@
-"""Interrupt the programs in ``programs/``."""
+"""Interrupt the programs in ``subprocesses/``."""
 
 import signal
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.support import expect_line
 
-PROGRAMS = Path(__file__).resolve().parent / "programs"
+PROGRAMS = Path(__file__).resolve().parent / "subprocesses"
 
 #: Upper bound for a call to return after Ctrl-C. The target is 0.2 s.
 MAX_LATENCY_S = 2.0

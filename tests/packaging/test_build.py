@@ -13,7 +13,7 @@ import pytest
 
 from tests.packaging.support import Tree
 
-PROGRAMS = Path(__file__).resolve().parent / "programs"
+PROGRAMS = Path(__file__).resolve().parent / "subprocesses"
 
 
 @pytest.mark.unix

@@ -11,8 +11,9 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def program(name: str) -> str:
-    """Return the argument that runs a test program: "cli/x" is tests/cli/programs/x.py."""
-    return f"-mtests.{name.replace('/', '.programs.')}"
+    """Return the argument that runs a test program: "abi/x" is tests/abi/subprocesses/x.py."""
+    *folders, module = name.split("/")
+    return "-m" + ".".join(["tests", *folders, "subprocesses", module])
 
 
 def start_python(

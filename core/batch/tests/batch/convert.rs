@@ -1,4 +1,4 @@
-//! Conversion properties. tests/integration/files compares the results with other libraries.
+//! Conversion properties. tests/features/load compares the results with other libraries.
 
 use std::sync::Arc;
 

@@ -1,0 +1,72 @@
+"""At exit, submitted batches get two seconds in all, and the rest is reported."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi._native import shutdown
+from nervix_ffi._native.deadline import Deadline
+from nervix_ffi.testing import LoopbackNode
+from tests.support import node_with
+from tests.support.endpoints import GRAPH, override_reply
+from tests.support.programs import program, run_python
+
+node = node_with(GRAPH)
+
+UNIX_WAYS = [pytest.param(way, marks=pytest.mark.unix) for way in ("fork", "forkserver")]
+
+
+@pytest.mark.rule("B-14")
+@pytest.mark.parametrize("way", ["return", "later hook", *UNIX_WAYS])
+def test_exit_reports_unfinished_batches(node: LoopbackNode, way: str) -> None:
+    """Nothing consumes the batches of `gated`."""
+    result = run_python(program("binding/exit_with_batches"), node.uri, way)
+    assert result.returncode == 0, result.stderr
+    warnings = [line for line in result.stderr.splitlines() if "lab.gated" in line]
+    assert [line.endswith("1 unknown") for line in warnings] == [True] * 3, result.stderr
+
+
+@pytest.mark.rule("B-14")
+def test_exit_waits_for_a_batch_that_must_be_resent(node: LoopbackNode) -> None:
+    script = "import nervix_ffi as n, sys; n._native.shutdown.EXIT_FLUSH_TIMEOUT_S = 60;"
+    script += "p = n.connect(sys.argv[1], domain='lab').open_producer('quick');"
+    override_reply(node, "SubmitBatchRequest", "Busy", count=3)
+    result = run_python("-c", f"{script} p.submit([{{'id': 1}}])", node.uri)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert node.counts()["batches"]["received"] == 4
+
+
+@dataclass(eq=False)
+class Stuck:
+    """Work that uses up all the time that it is given, and then raises."""
+
+    error: type[BaseException] = nervix_ffi.DeadlineError
+    given_s: float | None = None
+    events: list[str] = field(default_factory=list)
+
+    def start_flush(self) -> None:
+        self.events.append("start")
+
+    def wait(self, deadline: Deadline) -> None:
+        self.given_s = deadline.remaining()
+        deadline.expires_at = 0
+        raise self.error
+
+    def report(self, event: str) -> None:
+        self.events.append("report")
+
+
+@pytest.mark.parametrize("error", [nervix_ffi.DeadlineError, KeyboardInterrupt])
+def test_time_limit_is_shared(monkeypatch: pytest.MonkeyPatch, error: type[BaseException]) -> None:
+    monkeypatch.setattr(shutdown, "EXIT_FLUSH_TIMEOUT_S", 1000)
+    monkeypatch.setattr(shutdown, "_waited_s", 0)
+    first, second, late = Stuck(error), Stuck(), Stuck()
+    with suppress(KeyboardInterrupt):
+        shutdown.finish(first, second)
+    shutdown.finish(late)
+    assert [bool(state.given_s) for state in (first, second, late)] == [True, False, False]
+    assert first.events == second.events == late.events == ["start", "report"]

@@ -1,0 +1,612 @@
+"""The buffered writer: batching, backpressure, and one reported state for every row."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import gc
+import itertools
+import json
+import logging
+import os
+import sys
+import threading
+import warnings
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi import aio, errors
+from nervix_ffi.enums import EndpointState, SubmissionResult
+from nervix_ffi.records import WriterStats
+from tests.support import DOMAIN, TIMEOUT_S, count_requests, eventually, node_with, wait
+from tests.support.both_apis import both_apis
+from tests.support.endpoints import (
+    GRAPH,
+    count_forbidden_resends,
+    execute,
+    ids,
+    override_reply,
+    rows,
+)
+from tests.support.programs import program, run_python
+
+node = node_with(GRAPH)
+
+SUBMIT = "SubmitBatchRequest"
+NEVER = float("inf")
+
+
+def states(failures):
+    return [(row["id"], batch.outcome.result) for batch in failures for row in batch.rows]
+
+
+@both_apis
+async def test_batch_is_sent_when_full_or_after_linger(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick") as producer,
+        session.subscribe("quiet") as arrived,
+    ):
+        await producer.writer().write({"id": 0})
+        assert (await arrived.to_arrow(1, timeout=TIMEOUT_S))["id"].to_pylist() == [0]
+        writer = producer.writer(linger=NEVER, batch_rows=3)
+        receipts = [await writer.write(row) for row in rows(1, 2, 3, 4)]
+        assert (await arrived.to_arrow(3, timeout=TIMEOUT_S)).to_pylist() == rows(1, 2, 3)
+        assert (await receipts[0].result(timeout=TIMEOUT_S)).completed
+        assert receipts[3].outcome is None
+        await producer.flush(timeout=TIMEOUT_S)
+        assert receipts[3].outcome.completed
+        await writer.write({"id": 5})
+    assert writer.stats() == WriterStats(completed=5)
+    with pytest.raises(errors.ClosedError):
+        await writer.write({"id": 6})
+
+
+@both_apis
+async def test_bad_or_changed_row_affects_no_other(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick", credit_bytes=4096) as producer,
+        session.subscribe("quiet") as arrived,
+    ):
+        bad = [{}, {"id": -1}, {"id": "1"}, {"id": 1, "other": 1}]
+        bad += [{"id": 1, "note": note} for note in ("\ud800", "x" * 4096)]
+        good = [{"id": number, "note": "é" * 300 * number} for number in range(len(bad))]
+        async with producer.writer(linger=NEVER, ordered=True) as writer:
+            for good_row, bad_row in zip(good, bad):
+                await writer.write(row := dict(good_row))
+                row.clear()
+                with pytest.raises(errors.DataError):
+                    await writer.write(bad_row)
+        assert (await arrived.to_arrow(len(good), timeout=TIMEOUT_S)).to_pylist() == good
+
+
+@both_apis
+async def test_backpressure_and_close_that_times_out(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("gated") as producer,
+        session.open_consumer("out") as consumer,
+    ):
+        failures = []
+        writer = producer.writer(
+            batch_rows=1, buffer_batches=1, ordered=True, on_failure=failures.append
+        )
+        for row in rows(0, 1):
+            await writer.write(row, timeout=TIMEOUT_S)
+        with pytest.raises(errors.DeadlineError):
+            await writer.write({"id": 99}, timeout=0.05)
+        await (await consumer.next(timeout=TIMEOUT_S)).ack()
+        await writer.write({"id": 2}, timeout=TIMEOUT_S)
+        async with await consumer.next(timeout=TIMEOUT_S) as delivery:
+            assert ids(delivery) == [1]
+            with pytest.raises(errors.DeadlineError):
+                await writer.close(timeout=0)
+    unknown, not_admitted = SubmissionResult.OUTCOME_UNKNOWN, SubmissionResult.NOT_ADMITTED
+    assert states(failures) == [(1, unknown), (2, not_admitted)]
+    assert writer.stats() == WriterStats(completed=1, unknown=1, not_admitted=1)
+
+
+@both_apis
+async def test_slow_batch_does_not_delay_later_receipts(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick") as producer,
+    ):
+        node.control("delay", kind=SUBMIT, count=1)
+        writer = producer.writer(batch_rows=1)
+        slow, fast = [await writer.write(row) for row in rows(0, 1)]
+        await fast.result(timeout=TIMEOUT_S)
+        with pytest.raises(errors.DeadlineError):
+            await slow.result(timeout=0)
+        node.control("release")
+
+
+@both_apis
+async def test_unhandled_failures_raise_once(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick") as producer,
+    ):
+
+        async def wait_for_itself(_):
+            await writer.flush()
+
+        for number, callback in enumerate([None, lambda _: 1 / 0, wait_for_itself]):
+            writer = producer.writer(on_failure=callback)
+            override_reply(node, SUBMIT, "OwnerLost")
+            receipt = await writer.write(*rows(number))
+            with pytest.raises(errors.OutcomeUnknown):
+                await receipt.result(timeout=TIMEOUT_S)
+            with pytest.raises(errors.OutcomeUnknown) as caught:
+                await (producer if callback else writer).flush(timeout=TIMEOUT_S)
+            assert [batch.rows for batch in caught.value.failed_rows] == [rows(number)]
+            await writer.close()
+    assert count_forbidden_resends(node) == 0
+
+
+@both_apis
+async def test_callback_can_write_to_a_full_buffer(node, api):
+    async def retry(failure):
+        await writer.write({"id": failure.rows[0]["id"] + 100})
+
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick") as producer,
+    ):
+        writer = producer.writer(batch_rows=1, buffer_batches=1, ordered=True, on_failure=retry)
+        override_reply(node, SUBMIT, "Draining")
+        for row in rows(0, 1, 2):
+            await writer.write(row, timeout=TIMEOUT_S)
+    assert writer.stats() == WriterStats(completed=3, not_admitted=1)
+
+
+@both_apis
+async def test_block_that_raises_flushes_and_warns(node, api, caplog, monkeypatch):
+    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        override_reply(node, SUBMIT, "Draining")
+        with pytest.raises(KeyError):  # noqa: PT012
+            async with session.open_producer("quick") as producer:
+                writer = producer.writer(linger=NEVER, batch_rows=2)
+                for row in rows(0, 1, 2):
+                    await writer.write(row)
+                raise KeyError
+    (record,) = [record for record in caplog.records if hasattr(record, "completed")]
+    assert (record.completed, record.not_admitted) == (1, 2)
+
+
+@both_apis
+async def test_stopped_domain_ends_the_writer(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick") as producer,
+    ):
+        failures = []
+        writer = producer.writer(on_failure=failures.append)
+        execute(node, "STOP;")
+        with pytest.raises(errors.ReopenRequiredError) as caught:  # noqa: PT012
+            for number in range(1000):
+                await (await writer.write({"id": number})).result(check=False, timeout=TIMEOUT_S)
+        assert caught.value.reason is not None
+        await writer.close()
+        assert states(failures) == [(n, SubmissionResult.NOT_ADMITTED) for n in range(number)]
+
+
+def test_rows_left_at_the_end_of_the_loop_warn(node, caplog):
+    async def main():
+        async with aio.connect(node.uri, domain=DOMAIN) as session:
+            await (await session.open_producer("quick")).writer(linger=NEVER).write({"id": 1})
+
+    asyncio.run(main())
+    gc.collect()
+    assert [record.pending for record in caplog.records if hasattr(record, "pending")] == [1]
+
+
+@pytest.mark.unix
+def test_forked_child_cannot_write(session):
+    with session.open_producer("quick") as producer, producer.writer(linger=NEVER) as writer:
+        writer.write({"id": 1})
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # The process has threads.
+            pid = os.fork()
+        if pid == 0:
+            try:
+                writer.write({"id": 2})
+            except errors.ClosedError:
+                os._exit(writer.stats().pending)
+            finally:
+                os._exit(1)
+        assert os.waitpid(pid, 0)[1] == 0
+    assert writer.stats() == WriterStats(completed=1)
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+@pytest.mark.parametrize("sharers", ["threads", "tasks"])
+def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered):
+    count, failures, receipts = 2000, [], {}
+    options = {
+        "batch_rows": 25,
+        "buffer_batches": 2,
+        "ordered": ordered,
+        "on_failure": failures.append,
+    }
+
+    def numbers(first):
+        for number in range(first, count, 8):
+            if number // 8 == 30 * first:
+                when = "before" if first % 2 else "after"
+                node.control("cut", direction="in", kind=SUBMIT, when=when, how="abort")
+            yield number
+
+    def run_threads():
+        def write(first):
+            start.wait(TIMEOUT_S)
+            for number in numbers(first):
+                receipts[number] = writer.write({"id": number}, timeout=TIMEOUT_S)
+
+        start = threading.Barrier(8)
+        with node.connect() as other, other.open_producer("quick") as producer:
+            with producer.writer(**options) as writer, ThreadPoolExecutor(8) as pool:
+                list(pool.map(write, range(8)))
+            return writer.stats()
+
+    async def run_tasks():
+        async def write(first):
+            for number in numbers(first):
+                receipts[number] = await writer.write({"id": number}, timeout=TIMEOUT_S)
+
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as other,
+            other.open_producer("quick") as producer,
+            producer.writer(**options) as writer,
+        ):
+            await asyncio.gather(*map(write, range(8)))
+        return writer.stats()
+
+    def receive(subscription):
+        arrived = []
+        while count not in arrived[-1:]:
+            arrived += [row["id"] for row in subscription.next(timeout=TIMEOUT_S).rows()]
+        return arrived[:-1]
+
+    with session.subscribe("quiet") as subscription, ThreadPoolExecutor(1) as reader:
+        receiving = reader.submit(receive, subscription)
+        stats = run_threads() if sharers == "threads" else asyncio.run(run_tasks())
+        node.publish("quiet", rows(count))
+        arrived = receiving.result()
+
+    results = {number: receipt.outcome.result for number, receipt in receipts.items()}
+    completed = {number for number in range(count) if receipts[number].outcome.completed}
+    unknown = {n for n in results if results[n] == SubmissionResult.OUTCOME_UNKNOWN}
+    assert completed
+    assert unknown
+    assert Counter(states(failures)) == {(n, results[n]): 1 for n in results.keys() - completed}
+    assert stats == WriterStats(
+        completed=len(completed),
+        unknown=len(unknown),
+        not_admitted=count - len(completed | unknown),
+    )
+    assert completed <= set(arrived) <= completed | unknown
+    assert len(arrived) == len(set(arrived))
+    assert count_forbidden_resends(node) == 0
+    if ordered:
+        for first in range(8):
+            own = [number for number in arrived if number % 8 == first and number in completed]
+            assert own == sorted(own)
+
+
+@both_apis
+async def test_producer_raises_the_failures_of_all_writers_together(node, api):
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        producer = await session.open_producer("quick")
+        for row in rows(1, 2):
+            override_reply(node, SUBMIT, "Draining")
+            await (await producer.writer().write(row)).result(check=False)
+        override_reply(node, SUBMIT, "Draining")
+        await producer.submit(rows(3))
+        with pytest.raises(errors.BatchFailed) as raised:
+            await producer.close()
+        assert dict(states(raised.value.failed_rows)).keys() == {1, 2}
+        assert len(raised.value.submissions) == 1
+
+
+@pytest.mark.parametrize("flushed", ["writer", "producer"])
+def test_every_flush_that_waited_for_a_failed_batch_raises(node, flushed):
+    async def main():
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.open_producer("quick") as producer,
+        ):
+            writer = producer.writer(linger=NEVER)
+            node.control("drop_reply", kind=SUBMIT)
+            await writer.write(*rows(1))
+            flush = (writer if flushed == "writer" else producer).flush
+            cancelled, *flushes = [asyncio.create_task(flush()) for _ in range(3)]
+            await asyncio.sleep(0)
+            cancelled.cancel()
+            wait(node, batches=1)
+            node.control("cut")
+            return await asyncio.gather(*flushes, return_exceptions=True)
+
+    for error in asyncio.run(main()):
+        assert [failure.rows for failure in error.failed_rows] == [rows(1)]
+
+
+def test_tasks_that_write_and_flush_share_batches(node):
+    async def main():
+        async def request(row):
+            await writer.write(row)
+            await writer.flush(timeout=TIMEOUT_S)
+
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.open_producer("quick", credit_batches=1) as producer,
+        ):
+            writer = producer.writer(linger=NEVER)
+            node.control("delay", kind=SUBMIT, count=1)
+            requests = asyncio.gather(*map(request, rows(*range(50))))
+            while writer.stats().pending < 50:
+                await asyncio.sleep(0)
+            wait(node, held=1)
+            node.control("release")
+            await requests
+
+    asyncio.run(main())
+    assert count_requests(node, SUBMIT) == 2
+
+
+NEXT_CALLS = {
+    "write": lambda writer: writer.write({"id": 2}),
+    "poll": lambda writer: writer.poll(),
+    "flush": lambda writer: writer.flush(),
+    "submit": lambda writer: writer.producer.submit(rows(2)),
+    "pending": lambda writer: writer.producer.pending(),
+}
+
+
+@pytest.mark.parametrize("call", NEXT_CALLS)
+def test_idle_program_hears_of_a_failure_in_its_next_call(node, session, call):
+    threads = []
+    with session.open_producer("quick") as producer:
+        writer = producer.writer(on_failure=lambda _: threads.append(threading.current_thread()))
+        override_reply(node, SUBMIT, "Draining")
+        eventually(writer.write({"id": 1}).done)
+        assert threads == []
+        NEXT_CALLS[call](writer)
+        assert threads == [threading.current_thread()]
+
+
+@pytest.mark.parametrize("call", ["poll", "result"])
+def test_waiting_call_delivers_a_failure_at_once(node, session, call):
+    cancel = nervix_ffi.CancelToken(TIMEOUT_S)
+    with session.open_producer("gated") as producer, session.open_consumer("out") as consumer:
+        writer = producer.writer(linger=0.1, on_failure=lambda _: cancel.trigger())
+        assert writer.poll() == 0
+        override_reply(node, SUBMIT, "Draining", nth=1 if call == "poll" else 2)
+        if call == "poll":
+            writer.write({"id": 1})
+            assert writer.poll(None, cancel=cancel) == 1
+        else:
+            held = producer.submit(rows(2))
+            writer.write({"id": 1})
+            with pytest.raises(errors.CancelledError):
+                held.result(cancel=cancel)
+            consumer.next(timeout=TIMEOUT_S).ack()
+    with pytest.raises(errors.ClosedError):
+        writer.poll()
+
+
+@pytest.mark.parametrize("kind", ["plain", "async"])
+def test_idle_loop_delivers_in_the_context_of_the_writer(node, kind):
+    tenant = contextvars.ContextVar("tenant")
+
+    async def main():
+        def record(_):
+            seen.put_nowait(tenant.get())
+
+        async def record_later(failure):
+            await asyncio.sleep(0)
+            record(failure)
+
+        seen = asyncio.Queue()
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.open_producer("quick") as producer,
+        ):
+            tenant.set("creator")
+            writer = producer.writer(on_failure=record if kind == "plain" else record_later)
+            tenant.set("request")
+            for number in range(2):
+                override_reply(node, SUBMIT, "Draining")
+                await writer.write({"id": number})
+                assert asyncio.all_tasks() == {asyncio.current_task()}
+                assert await asyncio.wait_for(seen.get(), TIMEOUT_S) == "creator"
+                await writer.flush(timeout=TIMEOUT_S)
+
+    asyncio.run(main())
+
+
+def test_failure_of_a_cancelled_callback_is_unhandled(node):
+    async def main():
+        async def hang(_):
+            asyncio.current_task().cancel()
+            await asyncio.Event().wait()
+
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.open_producer("quick") as producer,
+        ):
+            writer = producer.writer(on_failure=hang)
+            override_reply(node, SUBMIT, "Draining")
+            await writer.write({"id": 1})
+            with pytest.raises(errors.NotAdmitted):
+                await writer.flush(timeout=TIMEOUT_S)
+
+    asyncio.run(main())
+
+
+def test_slow_async_callback_causes_backpressure(node):
+    async def main():
+        release = asyncio.Event()
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.open_producer("quick") as producer,
+        ):
+            writer = producer.writer(buffer_batches=1, on_failure=lambda _: release.wait())
+            override_reply(node, SUBMIT, "Draining", count=2)
+            for row in rows(1, 2):
+                await (await writer.write(row)).result(check=False, timeout=TIMEOUT_S)
+            with pytest.raises(errors.DeadlineError):
+                await writer.write({"id": 3}, timeout=0)
+            release.set()
+            await writer.write({"id": 4}, timeout=TIMEOUT_S)
+
+    asyncio.run(main())
+
+
+def test_callback_and_log_handler_can_write_and_deliver_nothing(node, session):
+    calls = []
+
+    def write_inside(number):
+        calls.append("enter")
+        writer.write({"id": number}, timeout=0)
+        calls.append("leave")
+
+    def fail(_):
+        write_inside(10)
+        raise KeyError
+
+    handler = logging.Handler()
+    handler.emit = lambda _: write_inside(11)
+    with session.open_producer("quick") as producer:
+        writer = producer.writer(batch_rows=1, buffer_batches=2, on_failure=fail)
+        node.control("drop_reply", kind=SUBMIT, count=2)
+        receipts = [writer.write(row) for row in rows(1, 2)]
+        wait(node, batches=2)
+        node.control("cut")
+        eventually(lambda: all(receipt.done() for receipt in receipts))
+        session.execute("SHOW CLUSTER STATUS;")  # Logs the outage.
+        logging.getLogger("nervix_ffi").addHandler(handler)
+        try:
+            with pytest.raises(errors.OutcomeUnknown):
+                writer.close(timeout=TIMEOUT_S)
+        finally:
+            logging.getLogger("nervix_ffi").removeHandler(handler)
+    assert calls == ["enter", "leave"] * 5  # Two callbacks, their errors, and one warning.
+    assert writer.stats() == WriterStats(completed=5, unknown=2)
+
+
+@both_apis
+async def test_rows_wait_for_start_with_reopen(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick", reopen=True) as producer,
+        producer.writer() as writer,
+    ):
+        execute(node, "STOP;")
+        eventually(lambda: producer.state == EndpointState.REOPEN_REQUIRED)
+        receipt = await writer.write({"id": 1})
+        wait(node, frames={"in": {"OpenIngestorRequest": 2}})
+        execute(node, "START;")
+        assert (await receipt.result(timeout=TIMEOUT_S)).completed
+        assert (await producer.send(rows(2), timeout=TIMEOUT_S)).completed
+
+
+@pytest.mark.parametrize("handler", ["raises", "writes"])
+def test_signal_handler_at_every_point(node, session, handler):
+    """Every row is buffered once or not at all, and every failure is reported."""
+    numbers = itertools.count()
+    accepted = set()
+    reported = []
+
+    def write():
+        number = next(numbers)
+        writer.write({"id": number}, timeout=TIMEOUT_S)
+        accepted.add(number)
+
+    def run_handler(frame, event, argument):
+        if event in ("call", "c_return") and next(points) == point:
+            sys.setprofile(None)
+            reached.append(point)
+            if handler == "raises":
+                raise KeyboardInterrupt
+            write()
+
+    with session.open_producer("quick") as producer, session.subscribe("quiet") as subscription:
+        writer = producer.writer(linger=NEVER, on_failure=reported.append)
+        reached = []
+        for point in itertools.count():
+            override_reply(node, SUBMIT, "Draining")
+            write()
+            writer._reporter.start_flush()  # Sends the row, and leaves its failure undelivered.
+            eventually(lambda: not writer.stats().pending)
+            points = itertools.count()
+            interruption = None
+            try:
+                sys.setprofile(run_handler)
+                write()
+                write()
+                writer.flush(timeout=TIMEOUT_S)
+            except KeyboardInterrupt as error:
+                interruption = error  # Its traceback keeps the interrupted frames alive.
+            finally:
+                sys.setprofile(None)
+            try:
+                writer.flush(timeout=TIMEOUT_S)
+            except errors.NotAdmitted as error:
+                assert interruption is not None
+                reported += error.failed_rows
+            if point not in reached:
+                break
+        stats = writer.stats()
+        arrived = subscription.to_arrow(stats.completed, timeout=TIMEOUT_S)["id"].to_pylist()
+    failed = {number for number, _ in states(reported)}
+    assert point > 50
+    assert len(failed) == stats.not_admitted == point + 1
+    assert len(arrived) == len(set(arrived) - failed) == stats.completed
+    assert accepted <= set(arrived) | failed
+
+
+@pytest.mark.unix
+def test_eight_threads_with_cuts_signals_and_forks(node, session):
+    with session.subscribe("quiet") as subscription, ThreadPoolExecutor(1) as pool:
+
+        def receive():
+            ids = (row["id"] for row in subscription.rows())
+            return list(itertools.takewhile(lambda number: number != 2**63, ids))
+
+        receiving = pool.submit(receive)
+        for nth, when in zip((3, 11, 23, 37), ("before", "after", "before", "after")):
+            node.control("cut", direction="in", kind=SUBMIT, nth=nth, when=when, how="abort")
+        try:
+            result = run_python(program("features/writer/write_in_turmoil"), node.uri)
+        finally:
+            node.publish("quiet", rows(2**63))
+        arrived = receiving.result()
+    assert result.returncode == 0, result.stderr
+    report = json.loads(result.stdout)
+    completed, unknown = set(report["COMPLETED"]), set(report["OUTCOME_UNKNOWN"])
+    assert completed
+    assert unknown
+    assert completed <= set(arrived) <= completed | unknown
+    assert len(arrived) == len(set(arrived))
+    assert count_forbidden_resends(node) == 0
+
+
+@pytest.mark.parametrize("api", ["blocking", "asyncio"])
+def test_exit_sends_buffered_and_later_rows(node, session, api):
+    with session.subscribe("quiet") as subscription:
+        result = run_python(program("features/writer/exit_with_rows"), node.uri, api, "quick")
+        assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
+        assert subscription.to_arrow(3, timeout=TIMEOUT_S)["id"].to_pylist() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("api", ["blocking", "asyncio"])
+def test_exit_reports_what_it_cannot_confirm(node, api):
+    result = run_python(program("features/writer/exit_with_rows"), node.uri, api, "gated")
+    assert result.stdout.splitlines() == ["OUTCOME_UNKNOWN [1]", "refused 2", "refused 3"]
+    assert "still open at exit with unfinished rows" in result.stderr

@@ -1,6 +1,0 @@
-"""Programs that the integration tests run in a separate interpreter."""
-
-import logging
-
-# The tests expect an empty stderr.
-logging.getLogger("nervix_ffi").addHandler(logging.NullHandler())

@@ -1,0 +1,103 @@
+"""Compensation handlers for rejected writes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from queue import Queue
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined
+from tests.programs.verdicts.helpers import rejection, wait_until
+from tests.support import TIMEOUT_S
+from tests.support.endpoints import override_reply, rows
+
+
+def test_compensates_once(node: LoopbackNode, quick: nervix_ffi.Producer, path: Path) -> None:
+    undone: Queue[str] = Queue()
+    for _ in range(2):  # The second pass simulates a restart.
+        with WriteJournal(path) as journal:
+            journal.add_compensation("hold", lambda write: undone.put(write.record.note))
+            override_reply(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
+            writes = [
+                journal.submit(quick, rows(1), kind=kind, note=kind) for kind in ("hold", "other")
+            ]
+            assert undone.get(timeout=TIMEOUT_S) == "hold"
+            for write in writes:
+                rejection(write)
+    assert undone.empty()
+
+
+def test_listener_is_called_once_across_restarts(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    rejected: Queue[Write] = Queue()
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
+    with WriteJournal(path) as journal:
+        write = journal.submit(quick, rows(1))
+    for _ in range(2):
+        with WriteJournal(path) as journal:
+            journal.on_rejected(rejected.put)
+    assert rejected.get(timeout=TIMEOUT_S).batch_id == write.batch_id
+    assert rejected.empty()
+
+
+@pytest.mark.parametrize("name", ["AckTimedOut", "OwnerLost", "Busy"])
+def test_nothing_is_compensated_without_a_verdict(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
+) -> None:
+    undone: Queue[Write] = Queue()
+    journal.add_compensation("hold", undone.put)
+    override_reply(node, "SubmitBatchRequest", name)
+    write = journal.submit(quick, rows(1), kind="hold")
+    if name == "Busy":
+        write.wait(timeout=TIMEOUT_S)
+    else:
+        with pytest.raises(WriteUndetermined):
+            write.wait(timeout=TIMEOUT_S)
+        assert undone.empty()
+        journal.resolve(write, accepted=False)
+        assert undone.get(timeout=TIMEOUT_S).batch_id == write.batch_id
+
+
+def test_failed_handler_is_not_retried(
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    calls: list[str] = []
+
+    def fail(write: Write) -> None:
+        calls.append(write.batch_id)
+        raise OSError("the bank is closed")
+
+    journal.add_compensation("hold", fail)
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
+    write = journal.submit(quick, rows(1), kind="hold")
+    wait_until(journal.unfinished)
+    assert "the bank is closed" in caplog.text
+    assert [entry.batch_id for entry in journal.unfinished()] == calls == [write.batch_id]
+    journal.mark_compensated(write)
+    assert journal.unfinished() == []
+
+
+def test_handler_can_write_and_wait(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    """Closing waits for the handler, and for the write that it makes."""
+    released: list[Write] = []
+
+    def release(write: Write) -> None:
+        released.append(journal.submit(quick, rows(2), note=write.batch_id))
+        released[0].wait(timeout=TIMEOUT_S)
+
+    with WriteJournal(path) as journal:
+        journal.add_compensation("hold", release)
+        override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
+        write = journal.submit(quick, rows(1), kind="hold")
+    with WriteJournal(path) as journal:
+        assert journal.find(released[0].batch_id).record.state == "accepted"
+        assert journal.find(write.batch_id).record.compensation == "done"

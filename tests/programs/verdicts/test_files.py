@@ -1,0 +1,159 @@
+"""Journal file errors, and the inspection command."""
+
+from __future__ import annotations
+
+import logging
+import re
+import sqlite3
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined, _store
+from tests.programs.verdicts.helpers import rejection, resume, suspend, wait_until
+from tests.support import TIMEOUT_S, full_disk, wait
+from tests.support.endpoints import override_reply, rows
+from tests.support.programs import run_python
+
+
+@pytest.mark.unix
+def test_full_disk_refuses_write(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    before = journal.submit(quick, rows(1))
+    before.wait(timeout=TIMEOUT_S)
+    with full_disk(after=100_000), pytest.raises(JournalError) as caught:
+        journal.submit(quick, [{"id": 2, "note": "x" * 200_000}])
+    assert isinstance(caught.value.__cause__, sqlite3.OperationalError)
+    before.wait(timeout=0)
+    journal.submit(quick, rows(3)).wait(timeout=TIMEOUT_S)
+    assert node.counts()["batches"]["received"] == 2
+
+
+@pytest.mark.unix
+def test_outcome_is_saved_after_disk_recovers(
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    node.control("delay", kind="SubmitBatchRequest", when="after")
+    write = journal.submit(quick, rows(1))
+    wait(node, held=1)
+    with full_disk(after=1), caplog.at_level(logging.ERROR):
+        node.control("release")
+        wait_until(lambda: "JournalError" in caplog.text)
+    write.wait(timeout=TIMEOUT_S)
+
+
+def test_corrupt_file_is_left_untouched(path: Path) -> None:
+    path.write_bytes(b"no journal at all, but notes on something else" * 100)
+    before = path.read_bytes()
+    with pytest.raises(JournalError, match=path.name) as caught:
+        WriteJournal(path)
+    assert type(caught.value.__cause__) is sqlite3.DatabaseError
+    assert path.read_bytes() == before
+    assert list(path.parent.iterdir()) == [path]
+
+
+def test_newer_version_is_left_untouched(path: Path) -> None:
+    WriteJournal(path).close()
+    db = sqlite3.connect(path)
+    db.execute("PRAGMA user_version = 99")
+    db.close()
+    before = path.read_bytes()
+    with pytest.raises(JournalError, match=path.name) as caught:
+        WriteJournal(path)
+    assert caught.value.__cause__ is None
+    assert path.read_bytes() == before
+
+
+def test_foreign_database_is_refused(path: Path) -> None:
+    db = sqlite3.connect(path)
+    db.execute("CREATE TABLE customers (name TEXT)")
+    db.close()
+    with pytest.raises(JournalError, match=path.name) as caught:
+        WriteJournal(path)
+    assert caught.value.__cause__ is None
+
+
+def test_opening_waits_for_the_lock_that_enables_wal(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another process writes just after this one has created the schema."""
+    other = sqlite3.connect(":memory:")
+
+    def lock(_: str) -> None:
+        if not other.in_transaction:
+            other.execute("ATTACH ? AS journal", [str(path)])
+            other.execute("BEGIN IMMEDIATE")
+
+    monkeypatch.setattr(_store, "make_private", lock)
+    monkeypatch.setattr(_store.random, "uniform", lambda *_: other.close() or 0)
+    WriteJournal(path).close()
+
+
+def test_closed_journal_raises(path: Path) -> None:
+    journal = WriteJournal(path)
+    journal.close()
+    with pytest.raises(nervix_ffi.ClosedError):
+        journal.undetermined()
+    journal.close()
+
+
+def test_no_full_table_scans(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    seen: set[str] = set()
+    journal.deadlines_enforced = True
+    journal.on_rejected(lambda _: None)
+    journal.add_compensation("hold", lambda _: None)
+    assert journal._file._db is not None
+    journal._file._db.set_trace_callback(seen.add)
+    journal._housekeeping()
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
+    rejection(journal.submit(quick, rows(1), kind="hold"))
+    suspend(node, quick)
+    waiting = journal.submit(quick, rows(2))
+    resume(node, quick)
+    waiting.wait(timeout=TIMEOUT_S)
+    wait_until(
+        lambda: not journal.pending() and not journal.undetermined() and not journal.unfinished()
+    )
+    journal._file._db.set_trace_callback(None)
+    plans = {
+        statement: str(journal._file._db.execute(f"EXPLAIN QUERY PLAN {statement}").fetchall())
+        for statement in seen
+        if statement.startswith(("SELECT", "UPDATE")) and " writes " in statement
+    }
+    assert len(plans) > 15
+    assert [statement for statement, plan in plans.items() if "SCAN writes" in plan] == []
+
+
+def test_cli_lists_unresolved_writes(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, path: Path
+) -> None:
+    override_reply(node, "SubmitBatchRequest", "OwnerLost")
+    lost = journal.submit(quick, rows(1), kind="hold", note="seat A1\n\x1b[31m")
+    with pytest.raises(WriteUndetermined):
+        lost.wait(timeout=TIMEOUT_S)
+    suspend(node, quick)
+    waiting = journal.submit(quick, rows(2))
+
+    def printed(file: Path) -> subprocess.CompletedProcess[str]:
+        return run_python("-m", "nervix_ffi.verdicts", str(file))
+
+    run = printed(path)
+    assert (run.returncode, run.stderr) == (0, "")
+    assert run.stdout.startswith("1 undetermined, 1 waiting\n")
+    assert lost.batch_id in run.stdout
+    assert re.search(r"outcome_unknown: .*OUTCOME_UNKNOWN OWNER_LOST", run.stdout)
+    assert "\x1b" not in run.stdout
+    assert waiting.batch_id in run.stdout
+    assert waiting.record.state == "waiting", "inspection must be read-only"
+    missing = printed(path.parent / "missing")
+    assert (missing.returncode, missing.stdout) == (1, "")
+    assert not (path.parent / "missing").exists()

@@ -1,0 +1,347 @@
+"""How outcomes map to accepted, rejected and undetermined writes."""
+
+from __future__ import annotations
+
+import time
+from datetime import datetime, timezone
+from pathlib import Path
+from queue import Queue
+
+import pyarrow.ipc
+import pytest
+
+import nervix_ffi
+from nervix_ffi.enums import EndpointState
+from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.verdicts import (
+    MUTATION_ERROR_CLASSES,
+    Write,
+    WriteJournal,
+    WriteRejected,
+    WriteUndetermined,
+    classify_mutation_error,
+)
+from tests.programs.verdicts.helpers import (
+    OTHER_FIELDS,
+    change_schema,
+    rejection,
+    resume,
+    suspend,
+    wait_until,
+)
+from tests.support import DOMAIN, TIMEOUT_S, connect, count_executions, finish, wait
+from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
+from tests.support.programs import program, start_python
+
+#: The write's expected code and state for each reply.
+OUTCOMES = {
+    "SchemaMismatch": ("invalid_batch", "rejected"),
+    "TooManyRows": ("invalid_batch", "rejected"),
+    "AckTimedOut": ("processing_failed", "undetermined"),
+    "Rejected": ("processing_failed", "undetermined"),
+    "Interrupted": ("outcome_unknown", "undetermined"),
+    "OwnerLost": ("outcome_unknown", "undetermined"),
+}
+
+
+# ---- the taxonomy
+
+
+def test_only_rejection_codes_are_permanent() -> None:
+    permanent = ["permission_denied", "transaction_conflict", "permissions_head_missing", "expired"]
+    permanent += ["invalid_batch", "command_failed", "settled"]
+    assert list(MUTATION_ERROR_CLASSES) == permanent
+    assert {classify_mutation_error(code) for code in permanent} == {"permanent"}
+    for code in ("invalid_batch_submission", "timeout", "", "future_code"):
+        assert classify_mutation_error(code) == "transient"
+
+
+@pytest.mark.rule("P-5", "B-14")
+@pytest.mark.parametrize("name", OUTCOMES)
+def test_outcome_classification(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
+) -> None:
+    code, state = OUTCOMES[name]
+    override_reply(node, "SubmitBatchRequest", name, message="injected reason")
+    write = journal.submit(quick, rows(1))
+    with pytest.raises(
+        WriteRejected if state == "rejected" else WriteUndetermined, match="injected reason"
+    ) as caught:
+        write.wait(timeout=TIMEOUT_S)
+    assert (caught.value.batch_id, caught.value.code, write.record.state) == (
+        write.batch_id,
+        code,
+        state,
+    )
+    assert [entry.batch_id for entry in journal.undetermined()] == (
+        [write.batch_id] if state == "undetermined" else []
+    )
+    journal.submit(quick, rows(2)).wait(timeout=TIMEOUT_S)
+    assert count_forbidden_resends(node) == 0
+
+
+@pytest.mark.rule("P-5")
+@pytest.mark.parametrize("name", ["Draining", "ProducerEnded", "CreditExceeded"])
+def test_unadmitted_batch_is_resent(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
+) -> None:
+    override_reply(node, "SubmitBatchRequest", name)
+    write = journal.submit(quick, rows(1))
+    write.wait(timeout=TIMEOUT_S)
+    assert write.record.attempts == 2
+
+
+# ---- the properties of a rejection
+
+
+def test_error_and_listener_identify_write(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    rejected: Queue[Write] = Queue()
+    journal.on_rejected(rejected.put)
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
+    unawaited = journal.submit(quick, rows(1), kind="hold", note="seat A1")
+    record = rejected.get(timeout=TIMEOUT_S).record
+    assert (record.batch_id, record.code, record.kind, record.note) == (
+        unawaited.batch_id,
+        "invalid_batch",
+        "hold",
+        "seat A1",
+    )
+    assert pyarrow.ipc.open_stream(record.data).read_all().to_pylist() == rows(1)
+    awaited = journal.submit(quick, rows(2))
+    error = rejection(awaited)
+    assert (error.batch_id, error.code, error.error_class) == (
+        awaited.batch_id,
+        "invalid_batch",
+        "permanent",
+    )
+
+
+def test_disconnect_defers_rejection(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    rejected: Queue[Write] = Queue()
+    journal.on_rejected(rejected.put)
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    wait_until(lambda: quick.state is not EndpointState.ACTIVE)
+    write = journal.submit(quick, rows(1))
+    with pytest.raises(nervix_ffi.DeadlineError, match=rf"{write.batch_id}.*lab\.quick"):
+        write.wait(timeout=0)
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch", domain=DOMAIN, ingestor="quick")
+    node.control("accept", mode="accept")
+    assert rejected.get(timeout=TIMEOUT_S).batch_id == write.batch_id
+    first = rejection(write)
+    node.control("cut")
+    assert rejection(write).args == first.args, "unchanged after a reconnect"
+    assert rejected.empty()
+
+
+def test_two_devices_derive_the_same_verdict(
+    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    suspend(node, quick)
+    with WriteJournal(path) as journal, WriteJournal(f"{path}-of-another-device") as other:
+        writes = [journal.submit(quick, rows(1)), other.submit(quick, rows(2))]
+        change_schema(node)
+        changed = session.open_producer("quick", OTHER_FIELDS)
+        for instance in (journal, other):
+            instance.resume(changed)
+        assert [rejection(write).code for write in writes] == ["invalid_batch", "invalid_batch"]
+        printed, errors = finish(
+            start_python(
+                program("programs/verdicts/journal_verdict"), str(path), writes[0].batch_id
+            )
+        )
+        assert (printed.strip(), errors) == (str(rejection(writes[0])), "")
+
+
+# ---- no verdict
+
+
+def test_invalid_write_is_not_recorded(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+) -> None:
+    rejected: Queue[Write] = Queue()
+    journal.on_rejected(rejected.put)
+    with pytest.raises(nervix_ffi.DataError) as caught:
+        journal.submit(quick, [{"id": "text"}])
+    assert caught.value.column == "id"
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="65537"):
+        journal.submit(quick, rows(*range(65_537)))
+    with pytest.raises(nervix_ffi.InvalidArgumentError):
+        journal.execute(session, "CREATE SCHEMA a (i I64); CREATE SCHEMA b (i I64);")
+    for special in (
+        "USE lab;",
+        "// now\nBEGIN;",
+        "BACKUP CLUSTER TO 'x';",
+        "create subscription s to quiet;",
+        "ATTACH DOMAIN CLOCK;",
+    ):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"session\.execute"):
+            journal.execute(session, special)
+    change_schema(node)
+    wait_until(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
+    with pytest.raises(nervix_ffi.ReopenRequiredError):
+        journal.submit(quick, rows(1))
+    quick.close()
+    with pytest.raises(nervix_ffi.ClosedError):
+        journal.submit(quick, rows(1))
+    assert journal._file.records("TRUE") == []
+    assert rejected.empty()
+
+
+def test_producer_exit_ignores_journal_failures(
+    node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    node.control("delay", kind="SubmitBatchRequest", when="after", millis=20, count=2)
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
+    with producer(session) as quick:
+        writes = [journal.submit(quick, rows(number)) for number in range(2)]
+    assert rejection(writes[0]).code == "invalid_batch"
+    writes[1].wait(timeout=TIMEOUT_S)
+
+
+# ---- retries
+
+
+@pytest.mark.rule("P-5", "B-14")
+def test_lost_outcome_resends_only_if_idempotent(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    node.control("drop_reply", kind="SubmitBatchRequest", count=2)
+    once, often = journal.submit(quick, rows(1)), journal.submit(quick, rows(2), idempotent=True)
+    wait(node, outstanding_batches=0, batches=2)
+    node.control("cut")
+    often.wait(timeout=TIMEOUT_S)
+    with pytest.raises(WriteUndetermined, match="SESSION_LOST"):
+        once.wait(timeout=TIMEOUT_S)
+    assert [(batch["received"]) for batch in node.batches()] == [1, 2], "the same bytes"
+    assert [write.batch_id for write in journal.undetermined()] == [once.batch_id]
+    journal.resolve(once, accepted=True)
+    once.wait(timeout=0)
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="accepted"):
+        journal.resolve(once, accepted=False)
+
+
+def test_refusal_after_lost_outcome_is_undetermined(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    override_reply(node, "SubmitBatchRequest", "Interrupted")
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
+    write = journal.submit(quick, rows(1), idempotent=True)
+    with pytest.raises(WriteUndetermined) as caught:
+        write.wait(timeout=TIMEOUT_S)
+    assert (caught.value.code, write.record.attempts) == ("invalid_batch", 2)
+
+
+# ---- commands
+
+
+def test_command_verdicts(session: nervix_ffi.Session, journal: WriteJournal) -> None:
+    journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=TIMEOUT_S)
+    error = rejection(journal.execute(session, "CREATE SCHEMA mine (i I64);"))
+    assert (error.code, "mine" in str(error)) == ("command_failed", True)
+
+
+@pytest.mark.rule("E-3")
+def test_command_is_recovered_after_restart(node: LoopbackNode, path: Path) -> None:
+    node.control("drop_reply", kind="CommandRequest")
+    with connect(node) as session, WriteJournal(path) as journal:
+        write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0.5)
+        session.close()
+        with pytest.raises(nervix_ffi.DeadlineError):
+            write.wait(timeout=0)
+    with connect(node) as session, WriteJournal(path) as journal:
+        journal.resume(session)
+        journal.find(write.batch_id).wait(timeout=TIMEOUT_S)
+    assert count_executions(node, write.batch_id) == 1
+
+
+@pytest.mark.rule("E-4")
+def test_expired_reference_is_undetermined(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    journal: WriteJournal,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0)
+    wait_until(lambda: write.record.attempts)
+    later = time.time() + 901
+    monkeypatch.setattr(time, "time", lambda: later)
+    with pytest.raises(WriteUndetermined, match="15 min") as caught:
+        write.wait(timeout=TIMEOUT_S)
+    assert caught.value.code == "outcome_unknown"
+
+
+def test_command_does_not_join_transaction(
+    session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    with session.transaction() as tx:
+        write = journal.execute(session, "CREATE SCHEMA mine (i I64);")
+        assert write.record.state in ("sent", "waiting")
+    assert tx.status is not None
+    assert tx.status.accepted == 0
+    write.wait(timeout=TIMEOUT_S)
+
+
+# ---- deadlines
+
+
+def test_deadline_enforcement_is_opt_in(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The journal allows for clock skew on both sides."""
+    start = 2e9
+    monkeypatch.setattr(time, "time", lambda: start)
+    suspend(node, quick)
+    with (
+        WriteJournal(path) as journal,
+        WriteJournal(f"{path}-2", deadlines_enforced=True) as strict,
+    ):
+        deadline = datetime.fromtimestamp(start, timezone.utc)
+        late, expired = (
+            instance.submit(quick, rows(1), expires_at=deadline) for instance in (journal, strict)
+        )
+        monkeypatch.setattr(time, "time", lambda: start + 239)
+        strict._housekeeping()
+        assert expired.record.state == "waiting"
+        monkeypatch.setattr(time, "time", lambda: start + 240)
+        assert rejection(expired).code == "expired"
+        resume(node, quick)
+        late.wait(timeout=TIMEOUT_S)
+
+
+# ---- connection state
+
+
+def test_connection_state_and_pending_reason(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+) -> None:
+    journal.resume(session)
+    node.control("delay", kind="SubmitBatchRequest", when="after")
+    write = journal.submit(quick, rows(1))
+    assert "outcome" in str(write.pending_reason)
+    assert journal.connection == "online"
+    wait(node, held=1)
+    node.control("release")
+    write.wait(timeout=TIMEOUT_S)
+    assert write.pending_reason is None
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    wait_until(lambda: journal.connection == "unreachable")
+    assert "unreachable" in str(journal.submit(quick, rows(2)).pending_reason)
+    # The server is healthy but refuses this connection.
+    journal.health_url = f"{node._control.geturl()}/health"
+    assert journal.connection == "connecting"
+    node.stop()
+    assert journal.connection == "unreachable"
