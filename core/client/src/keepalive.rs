@@ -8,9 +8,10 @@ use std::time::Duration;
 use h2::{Ping, PingPong};
 use tokio::time::{sleep, timeout};
 
+use crate::coalescing::Coalescing;
 use crate::framing::Message;
 use crate::stream::describe_error;
-use crate::transport::{ReadCounter, Stream};
+use crate::transport::ReadCounter;
 
 /// When to ping the server, and how long to wait for a sign of life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +36,8 @@ pub(crate) type ConnectionFuture = Pin<Box<dyn Future<Output = String> + Send>>;
 impl Keepalive {
     pub(crate) fn supervise(
         self,
-        mut connection: h2::client::Connection<Box<dyn Stream>, Message>,
+        mut connection: h2::client::Connection<Coalescing, Message>,
+        stream: Coalescing,
         reads: ReadCounter,
     ) -> ConnectionFuture {
         let pings = connection.ping_pong();
@@ -51,9 +53,12 @@ impl Keepalive {
         Box::pin(poll_fn(move |cx| {
             if reason.is_pending() {
                 // Read first, so that a process that was suspended sees the pong before the timer.
-                reason = match Pin::new(&mut connection).poll(cx) {
-                    Poll::Ready(Ok(())) => Poll::Ready("the connection was closed".to_owned()),
-                    Poll::Ready(Err(error)) => Poll::Ready(describe_error(&error)),
+                reason = match stream.coalesce(cx, |cx| Pin::new(&mut connection).poll(cx)) {
+                    Poll::Ready(Ok(Ok(()))) => Poll::Ready("the connection was closed".to_owned()),
+                    Poll::Ready(Ok(Err(error))) => Poll::Ready(describe_error(&error)),
+                    Poll::Ready(Err(error)) => {
+                        Poll::Ready(format!("the connection broke: {error}"))
+                    }
                     Poll::Pending => ping_timeout.as_mut().poll(cx),
                 };
             }

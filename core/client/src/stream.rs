@@ -17,6 +17,7 @@ use nervix_wire::{Dialect, Frame, Limits, Outgoing, ProtocolVersion};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::timeout;
 
+use crate::coalescing::Coalescing;
 use crate::framing::{Assembler, Message};
 use crate::keepalive::{ConnectionFuture, Keepalive};
 use crate::tls::CaCertificates;
@@ -26,9 +27,11 @@ const EXCHANGE: &str = "/nervix.session.Session/Exchange";
 
 /// Trades latency for throughput. A reply can queue behind a full window, which takes a few
 /// milliseconds to read, and a 50 ms round trip limits the stream to 40 MiB/s.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// Each connection has a single stream, so the stream window is the effective limit.
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+const EXCHANGE_WINDOW_BYTES: u32 = 2 << 20;
+/// The most that batches are let ahead of the socket. A later request queues behind them.
+const SEND_BUFFER_BYTES: usize = 256 << 10;
+/// Bounds the time for which one read holds the engine.
+const MAX_FRAMES_PER_READ: usize = 256;
 const MAX_FRAME_BYTES: u32 = 256 << 10;
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 
@@ -59,18 +62,25 @@ pub(crate) struct ConnectConfig {
 
 pub(crate) type Commands = UnboundedReceiver<StreamCommand>;
 
-/// Runs an exchange, passing each received frame to `on_frame`. `end` receives the cause, or `None`
-/// if the engine reset the exchange or dropped its channel.
+/// Runs an exchange. `on_progress` receives the frames of each read, and the limit for
+/// `Input::Writable`. `end` receives the cause, or `None` if the engine reset the exchange or
+/// dropped its channel.
 pub(crate) async fn run(
     origin: Origin,
     connect_config: ConnectConfig,
     mut commands: Commands,
-    on_frame: impl FnMut(Frame) + Send,
+    on_progress: impl FnMut(Vec<Frame>, u64) + Send,
     end: impl FnOnce(Option<Cause>) + Send,
 ) {
     let mut queued = VecDeque::new();
     let opened = {
-        let mut opening = pin!(open(&origin, connect_config, EXCHANGE, None));
+        let mut opening = pin!(open(
+            &origin,
+            connect_config,
+            EXCHANGE,
+            None,
+            EXCHANGE_WINDOW_BYTES
+        ));
         // While connecting, buffer outgoing frames and honour a reset immediately.
         poll_fn(|cx| loop {
             match commands.poll_recv(cx) {
@@ -88,7 +98,9 @@ pub(crate) async fn run(
             reader: ResponseReader::new(opened.response, None),
             _requests: opened.requests,
             commands,
-            on_frame,
+            on_progress,
+            sent_bytes: 0,
+            reported_limit: 0,
         },
         Some(Err(reason)) => return end(Some(Cause::Unreachable(reason))),
         None => return end(None),
@@ -115,6 +127,7 @@ pub(crate) async fn open(
     connect_config: ConnectConfig,
     path: &str,
     offered: Option<&Limits>,
+    window_bytes: u32,
 ) -> Result<OpenCall, String> {
     let (stream, reads) = transport::connect(
         origin,
@@ -122,14 +135,17 @@ pub(crate) async fn open(
         connect_config.connect_timeout,
     )
     .await?;
+    let stream = Coalescing::new(stream);
     let handshake_error = |error: h2::Error| format!("HTTP/2 with {origin} failed: {error}");
     let (requests, mut connection) = h2::client::Builder::new()
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_window_size(window_bytes)
+        // The connection has a single stream, whose window must be the effective limit.
+        .initial_connection_window_size(window_bytes.saturating_mul(2))
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
         .max_frame_size(MAX_FRAME_BYTES)
         .max_header_list_size(MAX_HEADER_BYTES)
         .enable_push(false)
-        .handshake::<_, Message>(stream)
+        .handshake::<_, Message>(stream.clone())
         .await
         .map_err(handshake_error)?;
     // Wait for the server's first bytes, to avoid sending credentials to a different protocol.
@@ -154,7 +170,9 @@ pub(crate) async fn open(
         .send_request(request, false)
         .map_err(handshake_error)?;
     Ok(OpenCall {
-        connection: connect_config.keepalive.supervise(connection, reads),
+        connection: connect_config
+            .keepalive
+            .supervise(connection, stream, reads),
         sending,
         response,
         requests,
@@ -200,7 +218,10 @@ struct ExchangeTask<F> {
     reader: ResponseReader,
     _requests: SendRequest<Message>,
     commands: Commands,
-    on_frame: F,
+    on_progress: F,
+    /// The total size of the frames that were passed to `sending`.
+    sent_bytes: u64,
+    reported_limit: u64,
 }
 
 /// Reads the response side of a call.
@@ -246,8 +267,9 @@ enum Receiving {
     Messages(RecvStream),
 }
 
-impl<F: FnMut(Frame)> ExchangeTask<F> {
+impl<F: FnMut(Vec<Frame>, u64)> ExchangeTask<F> {
     fn send(&mut self, frame: Outgoing) {
+        self.sent_bytes = self.sent_bytes.saturating_add(frame.size());
         if let Some(message) = Message::new(frame) {
             // This fails only on a closed stream, which the read side reports.
             let _ = self.sending.send_data(message, false);
@@ -269,12 +291,23 @@ impl<F: FnMut(Frame)> ExchangeTask<F> {
                 Poll::Pending => None,
             };
             let mut progress = false;
-            loop {
-                match self.reader.poll(cx, &mut self.on_frame) {
+            let mut frames = Vec::new();
+            let end = loop {
+                let read = self.reader.poll(cx, |frame| {
+                    frames.push(frame);
+                    if frames.len() == MAX_FRAMES_PER_READ {
+                        (self.on_progress)(std::mem::take(&mut frames), self.reported_limit);
+                    }
+                });
+                match read {
                     Poll::Ready(Ok(())) => progress = true,
-                    Poll::Ready(Err(end)) => return Poll::Ready(Some(end.into_cause())),
-                    Poll::Pending => break,
+                    Poll::Ready(Err(end)) => break Some(end),
+                    Poll::Pending => break None,
                 }
+            };
+            progress |= self.report(frames);
+            if let Some(end) = end {
+                return Poll::Ready(Some(end.into_cause()));
             }
             match closed {
                 Some(reason) => return Poll::Ready(Some(Cause::Lost(reason))),
@@ -283,6 +316,21 @@ impl<F: FnMut(Frame)> ExchangeTask<F> {
                 None => return Poll::Pending,
             }
         }
+    }
+
+    /// Reports frames, and room in the window if the engine may be waiting for it. Returns whether
+    /// there was anything to report.
+    fn report(&mut self, frames: Vec<Frame>) -> bool {
+        // Capacity grows only while this task drives the connection, so it needs no waker.
+        self.sending.reserve_capacity(SEND_BUFFER_BYTES);
+        let room = self.sending.capacity() as u64;
+        let unblocks = room > 0 && self.sent_bytes >= self.reported_limit;
+        if frames.is_empty() && !unblocks {
+            return false;
+        }
+        self.reported_limit = self.sent_bytes.saturating_add(room);
+        (self.on_progress)(frames, self.reported_limit);
+        true
     }
 
     /// Resets the stream, never half-closing it, and waits briefly for the flush.

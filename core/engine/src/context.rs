@@ -36,6 +36,12 @@ impl Context<'_> {
         Ok(())
     }
 
+    pub(crate) fn is_window_full(&self, conn: ConnId) -> bool {
+        self.exchanges
+            .get(&conn)
+            .is_some_and(Exchange::is_window_full)
+    }
+
     pub(crate) fn cancel_request(&mut self, conn: ConnId, pending: PendingRequest) {
         let target = self
             .exchanges

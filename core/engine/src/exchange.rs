@@ -122,6 +122,10 @@ pub(crate) struct Exchange {
     pub(crate) served_host: bool,
     /// When a frame last arrived.
     pub(crate) last_received: Instant,
+    /// The total size of the frames that were sent.
+    sent_bytes: u64,
+    /// The value of `sent_bytes` at which the transport's window is full.
+    pub(crate) send_limit: u64,
     last_id: u64,
     /// Request IDs have run out.
     ids_exhausted: bool,
@@ -162,6 +166,8 @@ impl Exchange {
             opened_at: now,
             served_host: false,
             last_received: now,
+            sent_bytes: 0,
+            send_limit: u64::MAX,
             last_id: 0,
             ids_exhausted: false,
             superseded: false,
@@ -199,6 +205,7 @@ impl Exchange {
         let frame = nervix_wire::encode_request(message, &self.dialect);
         let frame = frame.map_err(SendError::Refused)?;
         self.last_id = id;
+        self.sent_bytes = self.sent_bytes.saturating_add(frame.size());
         if purpose.counts_toward_limit() {
             self.limited.insert(id);
         }
@@ -222,6 +229,11 @@ impl Exchange {
     #[cfg(test)]
     pub(crate) fn set_next_id(&mut self, id: u64) {
         self.last_id = id.saturating_sub(1);
+    }
+
+    /// Returns whether a frame that is sent now would wait in the transport.
+    pub(crate) fn is_window_full(&self) -> bool {
+        self.sent_bytes >= self.send_limit
     }
 
     pub(crate) fn has_room(&self) -> bool {

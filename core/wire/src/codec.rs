@@ -130,6 +130,12 @@ impl From<Vec<u8>> for Outgoing {
 }
 
 impl Outgoing {
+    /// Returns the size of the frame in bytes.
+    pub fn size(&self) -> u64 {
+        let parts = [self.head.len(), self.batch.len(), self.padding];
+        parts.into_iter().map(|bytes| bytes as u64).sum()
+    }
+
     /// Copies the frame into one buffer.
     pub fn to_vec(&self) -> Vec<u8> {
         let mut frame = [self.head.as_slice(), &self.batch].concat();

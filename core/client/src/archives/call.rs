@@ -27,6 +27,8 @@ const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 const RESTORE: &str = "/nervix.session.Session/RestoreBackup";
 const DOWNLOAD: &str = "/nervix.session.Session/DownloadBackup";
 
+/// An archive has its own connection, so no reply queues behind a large window.
+const WINDOW_BYTES: u32 = 16 << 20;
 const UPLOAD_CHUNK_BYTES: usize = 64 << 10;
 const RESTORE_CHUNK_BYTES: usize = 256 << 10;
 
@@ -178,7 +180,13 @@ impl RpcCall {
         offered: Option<Limits>,
         job: &Job,
     ) -> Result<Self, Cause> {
-        let opening = stream::open(origin, job.config.clone(), path, offered.as_ref());
+        let opening = stream::open(
+            origin,
+            job.config.clone(),
+            path,
+            offered.as_ref(),
+            WINDOW_BYTES,
+        );
         let opened = timeout(CONNECT_TIMEOUT.min(job.reply_timeout), opening).await;
         let timed_out = |_| Cause::Unreachable(format!("{origin} did not answer in time"));
         let opened = opened.map_err(timed_out)?.map_err(Cause::Unreachable)?;

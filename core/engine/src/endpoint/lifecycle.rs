@@ -10,6 +10,7 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
+use super::producers::Pace;
 use super::state::{
     reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, PendingOpen, Side,
 };
@@ -52,6 +53,8 @@ impl Endpoints {
 
     /// Stops an endpoint's traffic and, when it is attached, asks the server to release it.
     pub(crate) fn close(&mut self, cx: &mut Context, call: Option<CallId>, id: EndpointId) {
+        // A batch that only waits for the window must not be overtaken by its producer's close.
+        self.send_batches(cx, id, Pace::AtOnce);
         let Some(endpoint) = self.by_id.get_mut(&id) else {
             if let Some(call) = call {
                 cx.finish(call, Ok(CallResult::Closed));
@@ -733,11 +736,15 @@ impl Endpoints {
     pub(crate) fn drive(&mut self, cx: &mut Context) {
         self.send_releases(cx);
         self.update_writers(cx);
-        for id in self.by_id.keys().copied().collect::<Vec<_>>() {
+        // Producers take turns at a full window.
+        let mut ids: Vec<EndpointId> = self.by_id.keys().copied().collect();
+        let served = ids.partition_point(|id| Some(*id) <= self.last_sender);
+        ids.rotate_left(served);
+        for id in ids {
             // A batch that cannot be encoded gets no reply, so its credit is passed on at once.
             loop {
                 self.share_credit(cx, id);
-                if !self.send_batches(cx, id) {
+                if !self.send_batches(cx, id, Pace::WithinWindow) {
                     break;
                 }
             }

@@ -25,6 +25,8 @@ use writers::Writers;
 #[derive(Debug, Default)]
 pub(crate) struct Endpoints {
     next: u64,
+    /// The producer that sent a batch most recently. It is the last to send again.
+    last_sender: Option<EndpointId>,
     by_id: BTreeMap<EndpointId, Endpoint>,
     opens: BTreeMap<CallId, PendingOpen>,
     settlements: Settlements,

@@ -25,6 +25,14 @@ use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
 use crate::ledger::{GroupId, LedgerId, Ticket};
 
+/// When a batch that is due is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// Once the window has room, so that other requests wait behind one batch at most.
+    WithinWindow,
+    AtOnce,
+}
+
 impl Endpoints {
     pub(crate) fn submit(
         &mut self,
@@ -435,7 +443,7 @@ impl Endpoints {
     }
 
     /// Sends the batches that are due. Returns whether any was refused locally.
-    pub(super) fn send_batches(&mut self, cx: &mut Context, id: EndpointId) -> bool {
+    pub(super) fn send_batches(&mut self, cx: &mut Context, id: EndpointId, pace: Pace) -> bool {
         let Some(Endpoint {
             attach_state: AttachState::Attached(attachment),
             side: Side::Producer(producer),
@@ -445,13 +453,18 @@ impl Endpoints {
         else {
             return false;
         };
-        if producer.admission != ProducerAdmission::Open {
+        let attachment = *attachment;
+        let must_wait =
+            |cx: &Context| pace == Pace::WithinWindow && cx.is_window_full(attachment.conn);
+        if producer.admission != ProducerAdmission::Open || must_wait(cx) {
             return false;
         }
-        let attachment = *attachment;
         let overdue_at = cx.now + Duration::from_nanos(contract.ack_timeout_nanos);
         let mut refused = Vec::new();
         for submission in producer.due(cx.now) {
+            if must_wait(cx) {
+                break;
+            }
             let Some(submitted) = producer.submissions.get(&submission) else {
                 continue;
             };
@@ -467,6 +480,7 @@ impl Endpoints {
                         overdue_at,
                     };
                     producer.set_state(submission, state);
+                    self.last_sender = Some(id);
                 }
                 Err(SendError::Full) => break,
                 Err(SendError::Refused(refusal)) => {

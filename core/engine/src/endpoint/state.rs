@@ -220,7 +220,7 @@ pub(super) struct Resolved {
 
 #[derive(Debug)]
 pub(super) enum SendState {
-    /// Waiting for open admission and for `due`.
+    /// Waiting for open admission, for room in the window and for `due`.
     Queued {
         due: Instant,
     },

@@ -352,7 +352,7 @@ impl Invariants {
                     self.record_reply(*conn, request, body);
                 }
             }
-            Input::Archived { .. } => {}
+            Input::Archived { .. } | Input::Writable { .. } => {}
             Input::Closed { conn, .. } => {
                 if let Some(conn_state) = self.conns.get_mut(conn) {
                     conn_state.is_ended = true;

@@ -349,6 +349,12 @@ impl Harness {
         self.pump();
     }
 
+    pub(crate) fn writable(&mut self, conn: ConnId, limit: u64) {
+        self.engine
+            .input(self.time(), Input::Writable { conn, limit });
+        self.pump();
+    }
+
     pub(crate) fn reply(&mut self, conn: ConnId, id: u64, body: ReplyBody) {
         self.frame(conn, reply(id, body));
     }

@@ -1715,3 +1715,70 @@ fn blocked_restoration_hides_no_timer() {
     let backoff = ingestor("d", "orders").retry_backoff_nanos;
     assert_eq!(harness.next_wakeup(), Some(harness.now + backoff));
 }
+
+// rule: P-8
+#[test]
+fn command_passes_batches_that_wait_for_the_window() {
+    let (mut harness, conn, producer, _) = connected_producer();
+    harness.writable(conn, 0);
+    harness.submit(producer, 1);
+    harness.submit(producer, 2);
+    harness.execute("SHOW X;");
+    harness.expect_command(conn);
+    harness.sends_nothing(conn);
+    harness.writable(conn, u64::MAX);
+    assert_eq!(harness.expect_batch(conn).2, content(1));
+    assert_eq!(harness.expect_batch(conn).2, content(2));
+}
+
+// rule: P-8
+#[test]
+fn batch_that_waited_for_the_window_is_not_unknown() {
+    let (mut harness, conn, producer, _) = connected_producer();
+    let sent = harness.submit(producer, 1);
+    harness.writable(conn, 0);
+    let unsent = harness.submit(producer, 2);
+    harness.lose(conn);
+    assert_eq!(
+        result(&mut harness, producer, sent),
+        SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
+    );
+    assert_eq!(
+        result(&mut harness, producer, unsent),
+        SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
+    );
+}
+
+// rule: P-8
+#[test]
+fn close_follows_batches_that_wait_for_the_window() {
+    let (mut harness, conn, producer, _) = connected_producer();
+    harness.writable(conn, 0);
+    harness.submit(producer, 1);
+    harness.call(Call::Close(producer));
+    assert_eq!(harness.expect_batch(conn).2, content(1));
+    let close = harness.expect_sent(conn).request;
+    assert!(matches!(close, ClientRequest::CloseIngestorRequest(_)));
+}
+
+#[test]
+fn producers_take_turns_at_a_full_window() {
+    let (mut harness, conn, first, first_open_id) = connected_producer();
+    let (second, second_open_id) = harness.producer(conn);
+    harness.writable(conn, 0);
+    for producer in [first, first, second, second] {
+        harness.submit(producer, 1);
+    }
+    let mut senders = Vec::new();
+    for limit in 1..10_000 {
+        harness.writable(conn, limit);
+        let sent = harness.all_sent(conn);
+        assert!(sent.len() <= 1, "one byte of room admits one batch");
+        for message in sent {
+            if let ClientRequest::SubmitBatchRequest(batch) = message.request {
+                senders.push(batch.producer);
+            }
+        }
+    }
+    assert_eq!(senders, [first_open_id, second_open_id, first_open_id, second_open_id]);
+}

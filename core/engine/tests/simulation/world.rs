@@ -115,6 +115,8 @@ pub(crate) enum SimEvent {
     Greet(ConnId),
     ToNode(ConnId, Vec<u8>),
     ToEngine(ConnId, Vec<u8>),
+    /// A full window has room again.
+    Writable(ConnId),
     /// The node puts frames on the wire.
     Put(ConnId, Vec<Vec<u8>>),
     Serve(ConnId, u64),
@@ -177,6 +179,8 @@ pub(crate) struct World {
     pub odds: FaultRates,
     pub calm: bool,
     latency: u64,
+    /// The frames of a read that the engine has yet to receive.
+    read: Vec<Input>,
     wake_at: Option<u64>,
     pub request_timeout: u64,
     pub retry_timeout: u64,
@@ -225,6 +229,7 @@ impl World {
         Self {
             verbose,
             trace: VecDeque::new(),
+            read: Vec::new(),
             latency: *[MS, 5 * MS, 50 * MS, 300 * MS].get(rng.index(4)).unwrap(),
             cuts: 70.0 * scale,
             odds: FaultRates {
@@ -365,6 +370,12 @@ impl World {
             SimEvent::Greet(conn) => self.greet(conn),
             SimEvent::ToNode(conn, frame) => self.arrive_at_node(conn, &frame),
             SimEvent::ToEngine(conn, frame) => self.arrive_at_engine(conn, &frame),
+            SimEvent::Writable(conn) => {
+                let limit = u64::MAX;
+                self.engine
+                    .input(self.time(), Input::Writable { conn, limit });
+                self.pump();
+            }
             SimEvent::Put(conn, frames) => {
                 for frame in frames {
                     self.put(conn, frame);
@@ -641,8 +652,26 @@ impl World {
             self.on_clock_message(message);
         }
         self.watch.input(&input);
-        self.engine.input(self.time(), input);
+        self.read.push(input);
+        if self.continues_read(conn) {
+            return;
+        }
+        if !self.calm && self.rng.chance(5.0) {
+            self.read.push(Input::Writable { conn, limit: 0 });
+            let wait = self.rng.within(MS, 300 * MS);
+            self.schedule(self.now + wait, SimEvent::Writable(conn));
+        }
+        let inputs = std::mem::take(&mut self.read);
+        self.engine.inputs(self.time(), inputs);
         self.pump();
+    }
+
+    /// Returns whether the next event is a frame that arrives in the same read.
+    fn continues_read(&self, conn: ConnId) -> bool {
+        let next = self.agenda.first_key_value();
+        self.links[&conn].cut_to_engine != Some(0)
+            && matches!(next, Some(((at, _), SimEvent::ToEngine(other, _)))
+                if *at <= self.now && *other == conn)
     }
 
     fn arrive_at_node(&mut self, conn: ConnId, frame: &[u8]) {
