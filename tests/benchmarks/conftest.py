@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.benchmarks.support import Sample
+from tests.benchmarks.support import Cost, Sample
 
 #: Display scales for each unit, largest first.
 UNITS = {
-    "s": [(" s", 1.0), (" ms", 1e-3), (" µs", 1e-6)],
+    "s": [(" s", 1.0), (" ms", 1e-3), (" µs", 1e-6), (" ns", 1e-9)],
     "B": [(" MiB", 1024.0**2), (" KiB", 1024.0), (" B", 1.0)],
     "": [("", 1.0)],
 }
@@ -22,30 +22,41 @@ class Line(NamedTuple):
     """The results of one comparison."""
 
     label: str
-    ours: list[float]
+    ours: list[Cost | float]
     peer: str
-    theirs: list[float]
+    theirs: list[Cost | float]
     goal: str
     unit: str
 
     def cells(self) -> list[str]:
-        """Format the table row. The ratio is a speed or a time, to match the goal."""
-        cells = [self.label, spread(self.ours, self.unit), self.peer, "", "", self.goal]
-        if self.theirs:
-            fast = self.goal.startswith("speed")
-            ratios = [
-                their / our if fast else our / their for our, their in zip(self.ours, self.theirs)
-            ]
-            cells[3] = spread(self.theirs, self.unit)
-            cells[4] = f"{'speed' if fast else 'time'} {spread(ratios)}"
-        return cells
+        """Format the table row."""
+        ours, our_cpu = split(self.ours)
+        theirs, their_cpu = split(self.theirs)
+        return [
+            self.label,
+            spread(ours, self.unit),
+            spread(our_cpu, "s"),
+            self.peer,
+            spread(theirs, self.unit),
+            spread(their_cpu, "s"),
+            spread([their / our for our, their in zip(ours, theirs)]),
+            self.goal,
+        ]
 
 
 LINES: list[Line] = []
 
 
+def split(samples: list[Cost | float]) -> tuple[list[float], list[float]]:
+    """Return the values of the samples, and their CPU times if they have any."""
+    values = [sample.wall if isinstance(sample, Cost) else sample for sample in samples]
+    return values, [sample.cpu for sample in samples if isinstance(sample, Cost)]
+
+
 def spread(values: list[float], unit: str = "") -> str:
     """Format the median, with the quartiles in brackets."""
+    if not values:
+        return ""
     middle = median(values)
     name, size = next((step for step in UNITS[unit] if middle >= step[1]), UNITS[unit][-1])
     texts = [
@@ -101,7 +112,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         return
     terminalreporter.section("benchmarks")
     rows = [
-        ["What", "Ours", "Peer", "The peer's", "Ours to the peer's", "Goal"],
+        ["What", "Ours", "CPU", "Peer", "The peer's", "CPU", "Speed", "Goal"],
         *(line.cells() for line in LINES),
     ]
     widths = [max(map(len, column)) for column in zip(*rows)]
@@ -112,6 +123,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         )
     terminalreporter.write_line("")
     terminalreporter.write_line(
-        "Medians, and quartiles in brackets. `time` is our time divided by the peer's, "
-        "`speed` the reverse."
+        "Medians, and quartiles in brackets. CPU is the client's, in all its threads. "
+        "Speed is the peer's wall time divided by ours."
     )

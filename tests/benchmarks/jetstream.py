@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TypeVar
 
+import nats
 import pytest
+from nats.js.api import RetentionPolicy, StorageType
 
 SUBJECT = "batches"
 
+Item = TypeVar("Item")
+
 
 class Client:
-    """Publishes messages and gets them back."""
+    """Uses a work queue in memory. The acknowledgements of a fetch are confirmed together."""
 
     def __init__(self, port: int, in_flight: int) -> None:
         self._port, self._in_flight = port, in_flight
@@ -24,9 +29,6 @@ class Client:
         self._loop.run_until_complete(self._open())
 
     async def _open(self) -> None:
-        import nats
-        from nats.js.api import RetentionPolicy, StorageType
-
         self._nats = await nats.connect(
             f"nats://127.0.0.1:{self._port}", max_reconnect_attempts=50, reconnect_time_wait=0.1
         )
@@ -39,19 +41,18 @@ class Client:
         )
         self._subscription = await self._stream.pull_subscribe(SUBJECT, durable=SUBJECT)
 
-    def round_trip(self, payload: bytes, count: int) -> None:
-        """Publish `count` messages while fetching and acknowledging them."""
-        self._round_trip([payload] * count, count, len)
-
-    def round_trip_json(self, rows: Sequence[object]) -> None:
-        """Publish each row as JSON, while fetching, decoding and acknowledging the messages."""
-        self._round_trip((json.dumps(row).encode() for row in rows), len(rows), json.loads)
-
-    def _round_trip(
-        self, payloads: Iterable[bytes], count: int, decode: Callable[[bytes], object]
+    def round_trip(
+        self,
+        items: Sequence[Item],
+        encode: Callable[[Item], bytes],
+        decode: Callable[[bytes], object],
     ) -> None:
+        """Publish each item while fetching, decoding and acknowledging the messages."""
+
         async def both() -> None:
-            await asyncio.gather(self._publish(payloads), self._consume(count, decode))
+            await asyncio.gather(
+                self._publish(map(encode, items)), self._consume(len(items), decode)
+            )
 
         self._loop.run_until_complete(both())
 
@@ -65,7 +66,7 @@ class Client:
             messages = await self._subscription.fetch(min(self._in_flight, count), timeout=30)
             for message in messages:
                 decode(message.data)
-                await message.ack()
+            await asyncio.gather(*(message.ack_sync(30) for message in messages))
             count -= len(messages)
 
     def close(self) -> None:
@@ -74,12 +75,11 @@ class Client:
 
 
 @contextmanager
-def jetstream(folder: str, in_flight: int) -> Iterator[Client]:
+def jetstream(folder: Path, in_flight: int) -> Iterator[Client]:
     """Run a server that stores its data in `folder`, and yield a client."""
     program = shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin")
     if program is None:
         pytest.skip("nats-server is not installed: apt-get install nats-server")
-    pytest.importorskip("nats", reason="nats-py is not installed: pip install -e '.[benchmarks]'")
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     process = subprocess.Popen(

@@ -1,197 +1,142 @@
-"""Throughput of submitting, consuming and acknowledging batches, by batch size."""
+"""Submitting, consuming and acknowledging Arrow batches. Every client uses one thread."""
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Iterator
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pytest
+from pyarrow import flight
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.client_alone import protocol_echo
-from tests.benchmarks.flight import flight_client
 from tests.benchmarks.jetstream import jetstream
-from tests.benchmarks.support import timed
+from tests.benchmarks.support import (
+    NARROW,
+    Sample,
+    consume,
+    graph,
+    narrow_rows,
+    script_server,
+    server,
+    timed,
+)
 from tests.support import TIMEOUT_S
 
-#: The schema of the probe's `io` scenario, without its sensitive field.
-WIDE = (
-    "id U32, tenant STRING, u8v U8, i8v I8, u16v U16, i16v I16, u32v U32, i32v I32,"
-    " u64v U64, i64v I64, f32v F32, f64v F64,"
-    " flag BOOL, text STRING OPTIONAL, raw BYTES OPTIONAL, at DATETIME, maybe I64 OPTIONAL,"
-    " tags VEC<STRING>,"
-    " grid ARRAY<I16, 2, 2>, spans VEC<ARRAY<DATETIME, 2>> OPTIONAL"
-)
-NARROW = "id U64, value F64, name STRING"
 
-
-def wide_row(number: int) -> dict[str, Any]:
-    return {
-        "id": number,
-        "tenant": "acme",
-        "u8v": number % 256,
-        "i8v": -(number % 128),
-        "u16v": number,
-        "i16v": -number,
-        "u32v": number,
-        "i32v": -number,
-        "u64v": number << 32,
-        "i64v": -number,
-        "f32v": number / 4,
-        "f64v": number / 7,
-        "flag": number % 3 == 0,
-        "text": None if number % 5 == 0 else f"text of {number}",
-        "raw": bytes([number % 256] * 12),
-        "at": 1_893_456_000_000_000_000 + number,
-        "maybe": None if number % 2 else number,
-        "tags": ["a", f"b{number}"],
-        "grid": [[number % 100, 2], [3, 4]],
-        "spans": None if number % 4 == 0 else [[number, number + 1]],
-    }
-
-
-def narrow_row(number: int) -> dict[str, Any]:
-    return {"id": number, "value": number / 7, "name": f"row {number}"}
-
-
-class Pipeline(NamedTuple):
-    """A producer, the consumer that it feeds, and a batch to send."""
-
-    producer: nervix_ffi.Producer
-    consumer: nervix_ffi.Consumer
-    batch: pa.RecordBatch
-
-    def round_trip(self, count: int) -> None:
-        """Submit `count` batches from another thread, and consume them in this one."""
-        feeding = threading.Thread(target=self.submit, args=[count])
-        feeding.start()
-        assert self.consume(count * self.batch.num_rows) == count * self.batch.num_rows
-        feeding.join()
-
-    def submit(self, count: int) -> None:
-        for _ in range(count):
-            self.producer.submit(self.batch, timeout=TIMEOUT_S)
-        self.producer.flush(timeout=TIMEOUT_S)
-
-    def consume(self, row_count: int) -> int:
-        """Read rows as Arrow, waiting for each acknowledgement to be confirmed."""
-        rows = 0
-        for delivery in self.consumer:
-            with delivery:
-                rows += delivery.to_arrow().num_rows
-            if rows >= row_count:
-                break
-        return rows
+def arrow_batch(rows: int) -> pa.RecordBatch:
+    return nervix_ffi.Batch.from_data(nervix_ffi.Schema(NARROW), narrow_rows(rows)).to_arrow()
 
 
 @contextmanager
-def open_pipeline(uri: str, name: str, rows: int, in_flight: int) -> Iterator[Pipeline]:
-    fields, row = (WIDE, wide_row) if name == "wide" else (NARROW, narrow_row)
-    credit: dict[str, Any] = {
-        "credit_batches": in_flight,
-        "credit_bytes": 32 << 20,
-        "timeout": TIMEOUT_S,
-    }
+def pipeline(uri: str, batch: pa.RecordBatch, count: int, in_flight: int) -> Iterator[Sample]:
+    """Yield a sampler that keeps `in_flight` batches on their way, until `count` are completed."""
+
+    def round_trip() -> None:
+        unsent = count - in_flight
+
+        def read(delivery: nervix_ffi.Delivery) -> int:
+            nonlocal unsent
+            if unsent:
+                unsent -= 1
+                producer.submit(batch)
+            return len(delivery.to_arrow())
+
+        for _ in range(in_flight):
+            producer.submit(batch)
+        consume(session, NARROW, count * len(batch), in_flight, read)
+        producer.flush(timeout=TIMEOUT_S)
+
+    # A batch holds its credit until its delivery is acknowledged.
+    credit = {"credit_batches": 2 * in_flight, "credit_bytes": 32 << 20}
     with (
         nervix_ffi.connect(uri, domain="lab", timeout=TIMEOUT_S) as session,
-        session.open_producer("feed", fields, **credit) as feed,
-        session.open_consumer("taken", fields, **credit) as taken,
+        session.open_producer("feed", NARROW, **credit) as producer,
     ):
-        yield Pipeline(feed, taken, feed.batch([row(number) for number in range(rows)]).to_arrow())
+        yield timed(round_trip, parts=count)
+
+
+def to_ipc(batch: pa.RecordBatch) -> bytes:
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, batch.schema) as writer:
+        writer.write_batch(batch)
+    return sink.getvalue().to_pybytes()
+
+
+def from_ipc(data: bytes) -> None:
+    """Decode a batch, and validate it as a consumer does."""
+    pa.ipc.open_stream(data).read_next_batch().validate(full=True)
+
+
+def test_small_batches(compare, tmp_path):
+    batch = arrow_batch(100)
+    count = 1024
+    in_flight = 64
+    with (
+        LoopbackNode(load=graph(delivery_rows=len(batch))) as node,
+        pipeline(node.uri, batch, count, in_flight) as ours,
+        jetstream(tmp_path, in_flight) as nats,
+    ):
+        compare(
+            "a batch of 100 rows submitted, consumed and acknowledged",
+            ours,
+            "NATS JetStream with Arrow, acks confirmed together",
+            timed(lambda: nats.round_trip([batch] * count, to_ipc, from_ipc), parts=count),
+            goal="speed ≥ 1.0",
+        )
 
 
 @contextmanager
-def loopback_pipeline(name: str, rows: int, in_flight: int) -> Iterator[Pipeline]:
-    mode = f"MODE ACK PARALLEL MAX {in_flight} ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms MAX 40ms"
-    load = f"""
-        CREATE UNPACED DOMAIN lab; USE lab;
-        CREATE SCHEMA row ({WIDE if name == "wide" else NARROW});
-        CREATE RELAY rows SCHEMA row UNBRANCHED;
-        CREATE CLIENT PRODUCER INGESTOR feed FROM SCHEMA row {mode} ON QUIESCE SUSPEND
-          TIMESTAMP NOW TO rows INHERIT ALL UNBRANCHED
-          FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
-        CREATE CLIENT CONSUMER EMITTER taken FROM rows TO SCHEMA row {mode} INHERIT ALL
-          BATCH MAX MESSAGES {rows} MAX SIZE 4MiB
-          FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
-        START;
-    """
+def loopback_node(_root: Path, rows: int) -> Iterator[str]:
+    with LoopbackNode(load=graph(delivery_rows=rows)) as node:
+        yield node.uri
+
+
+@contextmanager
+def echo_server(root: Path, rows: int) -> Iterator[str]:
+    """Build and run a server that delivers each batch unchecked, as Flight's does."""
+    cargo = os.environ.get("CARGO") or shutil.which("cargo")
+    if cargo is None:
+        pytest.skip("the echo server needs cargo, which is not on PATH")
+    build = [cargo, "build", "--release", "--locked", "-p", "nervix-loopback", "--example", "echo"]
+    subprocess.run(build, cwd=root / "core", check=True)
+    target = Path(os.environ.get("CARGO_TARGET_DIR", root / "core" / "target"))
+    with server(target / "release" / "examples" / "echo", rows) as port:
+        yield f"http://127.0.0.1:{port}"
+
+
+@pytest.mark.timeout(1200)  # It may have to build the echo server.
+@pytest.mark.parametrize(("start", "goal"), [(loopback_node, 0.8), (echo_server, 1.2)])
+def test_large_batches(compare, root, start, goal):
+    """Flight neither validates nor acknowledges the batches."""
+    batch = arrow_batch(10_000)
+    count = 128
+    in_flight = 32
+
+    def put_and_get() -> None:
+        for _ in range(count // in_flight):
+            writer, _ = client.do_put(flight.FlightDescriptor.for_path("batches"), batch.schema)
+            with writer:
+                for _ in range(in_flight):
+                    writer.write_batch(batch)
+            chunks = client.do_get(flight.Ticket(b"batches"))
+            assert sum(len(chunk.data) for chunk in chunks) == in_flight * len(batch)
+
     with (
-        LoopbackNode(load=load) as node,
-        open_pipeline(node.uri, name, rows, in_flight) as pipeline,
+        start(root, len(batch)) as uri,
+        pipeline(uri, batch, count, in_flight) as ours,
+        script_server("flight") as port,
+        flight.FlightClient(f"grpc://127.0.0.1:{port}") as client,
     ):
-        yield pipeline
-
-
-LARGE = [("narrow", 10_000), ("wide", 10_000), ("narrow", 32_768), ("wide", 4_096)]
-
-
-@pytest.mark.parametrize(("name", "rows"), LARGE)
-def test_large_batches(compare: Callable[..., None], name: str, rows: int) -> None:
-    count = 32
-    with loopback_pipeline(name, rows, in_flight=8) as pipeline, flight_client() as flight:
-        ours = timed(lambda: pipeline.round_trip(count), parts=count)
-        theirs = timed(lambda: flight.round_trip([pipeline.batch] * count), parts=count)
         compare(
-            f"a batch of {rows:,} {name} rows",
+            f"the same with 10,000 rows, on the {start.__name__.replace('_', ' ')}",
             ours,
             "Arrow Flight put and get",
-            theirs,
-            goal="speed ≥ 0.6",
+            timed(put_and_get, parts=count),
+            goal=f"speed ≥ {goal}",
         )
-
-
-@pytest.mark.timeout(1200)  # It builds the echo.
-@pytest.mark.parametrize(("name", "rows"), LARGE)
-def test_client_alone(compare: Callable[..., None], root: Path, name: str, rows: int) -> None:
-    count = 32
-    with (
-        protocol_echo(root, rows) as uri,
-        open_pipeline(uri, name, rows, in_flight=8) as pipeline,
-        flight_client() as flight,
-    ):
-        ours = timed(lambda: pipeline.round_trip(count), parts=count)
-        theirs = timed(lambda: flight.round_trip([pipeline.batch] * count), parts=count)
-        label = f"a batch of {rows:,} {name} rows, the client alone"
-        compare(label, ours, "Arrow Flight put and get", theirs, goal="speed ≥ 1.0")
-
-
-@pytest.mark.parametrize("name", ["narrow", "wide"])
-def test_delivery_to_pyarrow(compare: Callable[..., None], name: str) -> None:
-    """A delivery is decoded and checked once, so each is read once."""
-    with loopback_pipeline(name, 10_000, in_flight=1) as pipeline:
-
-        def sample(prepare: Callable[[nervix_ffi.Delivery], Callable[[], object]]) -> float:
-            pipeline.producer.submit(pipeline.batch, timeout=TIMEOUT_S)
-            with pipeline.consumer.next(timeout=TIMEOUT_S) as delivery:
-                return timed(prepare(delivery))()
-
-        def prepare_ipc_read(delivery: nervix_ffi.Delivery) -> Callable[[], object]:
-            stream = pa.py_buffer(delivery.batch().ipc)
-            return lambda: pa.ipc.open_stream(stream).read_next_batch().validate(full=True)
-
-        ours, theirs = (
-            lambda: sample(lambda delivery: delivery.to_arrow),
-            lambda: sample(prepare_ipc_read),
-        )
-        peer = "ipc.open_stream and validate(full=True)"
-        compare(f"a delivery of 10,000 {name} rows to pyarrow", ours, peer, theirs, rounds=100)
-
-
-@pytest.mark.parametrize("rows", [1, 100])
-@pytest.mark.parametrize("name", ["narrow", "wide"])
-def test_small_batches(compare: Callable[..., None], tmp_path: Path, name: str, rows: int) -> None:
-    count, in_flight = 512, 64
-    with (
-        loopback_pipeline(name, rows, in_flight) as pipeline,
-        jetstream(str(tmp_path), in_flight) as nats,
-    ):
-        payload = bytes(pipeline.producer.batch(pipeline.batch).ipc)
-        ours = timed(lambda: pipeline.round_trip(count), parts=count)
-        theirs = timed(lambda: nats.round_trip(payload, count), parts=count)
-        label = f"a batch of {rows} {name} row{'s' * (rows > 1)}, {in_flight} in flight"
-        compare(label, ours, "NATS JetStream publish, fetch and ack", theirs, goal="speed ≥ 0.2")

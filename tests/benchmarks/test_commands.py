@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+import grpc
 import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.echo import echo
-from tests.benchmarks.support import timed
+from tests.benchmarks.support import script_server, timed
 from tests.support import GRAPH, TIMEOUT_S, connect
 
 SUBSCRIPTIONS = 1000
@@ -38,15 +38,17 @@ def test_command(compare: Callable[..., None]) -> None:
     with (
         LoopbackNode() as node,
         nervix_ffi.connect(node.uri, timeout=TIMEOUT_S) as session,
-        echo() as say,
+        script_server("grpc_echo") as port,
+        grpc.insecure_channel(f"127.0.0.1:{port}") as channel,
     ):
+        say = channel.unary_unary("/echo.Echo/Say")
         ours, theirs = timed(command(session), calls=100), timed(lambda: say(b"x" * 160), calls=100)
         compare(
             "a command's round trip",
             ours,
-            "grpcio unary echo",
+            "grpcio unary echo, with a Python server",
             theirs,
-            goal="time ≤ 0.45",
+            goal="speed ≥ 2.2",
             rounds=30,
         )
 
@@ -66,7 +68,7 @@ def test_command_with_subscriptions(compare: Callable[..., None]) -> None:
             ours,
             "with none",
             theirs,
-            goal="time ≤ 1.1",
+            goal="speed ≥ 0.91",
             rounds=30,
         )
 
@@ -92,6 +94,6 @@ def test_call_with_prepared_executions(compare: Callable[..., None], name: str) 
             timed(ours, calls=100),
             "with none",
             timed(theirs, calls=100),
-            goal="time ≤ 1.1",
+            goal="speed ≥ 0.91",
             rounds=30,
         )

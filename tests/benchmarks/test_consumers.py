@@ -9,11 +9,10 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.latency import delayed
-from tests.support import DOMAIN, TIMEOUT_S
+from tests.benchmarks.support import ROUND_TRIP_S, connect_remotely
+from tests.support import TIMEOUT_S
 from tests.support.endpoints import GRAPH, consumer, emitter, rows
 
-ROUND_TRIP_S = 0.05
 ROUND_TRIPS = 20
 
 
@@ -40,8 +39,7 @@ def test_run_is_limited_only_by_its_credit(compare: Callable[..., None], credit:
 
     with (
         LoopbackNode(load=graph) as node,
-        delayed(node.uri, ROUND_TRIP_S) as uri,
-        nervix_ffi.connect(uri, domain=DOMAIN, timeout=TIMEOUT_S) as session,
+        connect_remotely(node) as session,
     ):
         compare(
             f"a delivery to `run`, credit {credit}, 50 ms away",

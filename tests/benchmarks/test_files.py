@@ -19,7 +19,7 @@ import pytest
 from nervix_ffi import Producer
 from nervix_ffi.cli._draft import draft_graph
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.support import Sample, timed
+from tests.benchmarks.support import timed
 from tests.support import connect
 from tests.support.endpoints import COMBINED_GRAPH
 
@@ -29,17 +29,6 @@ PEERS = {
     "parquet": partial(pq.read_table, use_threads=False),
 }
 Compare = Callable[..., None]
-
-
-def cpu_timed(call: Callable[[], object]) -> Sample:
-    """Measure this process alone, without the node."""
-
-    def sample() -> float:
-        started = time.process_time()
-        call()
-        return time.process_time() - started
-
-    return sample
 
 
 def write(path: Path, table: pa.Table, copies: int = 1) -> Path:
@@ -75,25 +64,23 @@ def producer(table: pa.Table, tmp_path: Path) -> Iterator[Producer]:
         yield opened
 
 
-@pytest.mark.parametrize("clock", ["wall", "CPU"])
-@pytest.mark.parametrize(("suffix", "goal"), [("csv", 3), ("parquet", 2)])
+@pytest.mark.parametrize(("suffix", "goal"), [("csv", 0.8), ("parquet", 0.5)])
 def test_load(
     compare: Compare,
     producer: Producer,
     table: pa.Table,
     tmp_path: Path,
     suffix: str,
-    goal: int,
-    clock: str,
+    goal: float,
 ) -> None:
-    path, measure = write(tmp_path / f"a.{suffix}", table), timed if clock == "wall" else cpu_timed
+    path = write(tmp_path / f"a.{suffix}", table)
     compare(
-        f"load a million rows of {suffix}, {clock} time",
-        measure(lambda: producer.load(path)),
+        f"load a million rows of {suffix}",
+        timed(lambda: producer.load(path)),
         "pyarrow reading it, one thread",
-        measure(lambda: PEERS[suffix](path)),
-        goal=f"time ≤ {goal}",
-        rounds=5,
+        timed(lambda: PEERS[suffix](path)),
+        goal=f"speed ≥ {goal}",
+        rounds=9,
     )
 
 

@@ -1,4 +1,4 @@
-"""Table load throughput, and memory growth in long runs."""
+"""Memory growth in long runs, and submitting beside a delayed batch."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.support import timed
 from tests.stress.memory import SLACK, measure_endpoints
 from tests.support import connect
 from tests.support.endpoints import COMBINED_GRAPH
@@ -31,26 +30,11 @@ def quick() -> Iterator[nervix_ffi.Producer]:
         yield producer
 
 
-def test_load(compare: Callable[..., None], quick: nervix_ffi.Producer) -> None:
-    def loop() -> None:
-        for batch in TABLE.to_batches(16_384):
-            quick.submit(batch, cast=True)
-        quick.flush()
-
-    compare(
-        "a million rows with load()",
-        timed(lambda: quick.load(TABLE)),
-        "a loop of submit",
-        timed(loop),
-        rounds=5,
-    )
-
-
 def test_memory_stays_flat(compare: Callable[..., None], quick: nervix_ffi.Producer) -> None:
     def memory() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
-    def test_consumer_memory() -> int:
+    def growth() -> int:
         before = memory()
         assert quick.load(TABLE for _ in range(10)).rows == 10 * ROWS
         return memory() - before
@@ -58,7 +42,7 @@ def test_memory_stays_flat(compare: Callable[..., None], quick: nervix_ffi.Produ
     quick.load(TABLE)
     compare(
         "memory of loading 10 million rows, above one million",
-        test_consumer_memory,
+        growth,
         unit="B",
         rounds=1,
     )
@@ -68,14 +52,12 @@ def test_memory_stays_flat(compare: Callable[..., None], quick: nervix_ffi.Produ
 def test_consumer_held_for_a_million_rows(
     compare: Callable[..., None],
 ) -> None:
-    def test_consumer_memory() -> int:
+    def growth() -> int:
         before, after = measure_endpoints(ROWS)
         assert after - before < SLACK
         return after - before
 
-    compare(
-        "growth of a consumer that takes a million rows", test_consumer_memory, unit="B", rounds=1
-    )
+    compare("growth of a consumer that takes a million rows", growth, unit="B", rounds=1)
 
 
 def test_one_delayed_batch(compare: Callable[..., None]) -> None:
@@ -105,6 +87,6 @@ def test_one_delayed_batch(compare: Callable[..., None]) -> None:
             lambda: submit_many(delayed=True),
             "without it",
             lambda: submit_many(delayed=False),
-            goal="speed at least 0.5",
+            goal="speed ≥ 0.5",
             rounds=7,
         )

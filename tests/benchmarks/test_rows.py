@@ -30,7 +30,7 @@ def test_dicts(compare: Callable[..., None], kind: str, direction: str) -> None:
             timed(lambda: Batch.from_data(schema, rows), 5),
             "pyarrow from_pylist",
             timed(lambda: pa.RecordBatch.from_pylist(rows, arrow.schema), 5),
-            goal="time ≤ 1.5",
+            goal="speed ≥ 0.67",
         )
     else:
         compare(
@@ -38,5 +38,5 @@ def test_dicts(compare: Callable[..., None], kind: str, direction: str) -> None:
             timed(lambda: batch.rows(datetimes=True), 5),
             "pyarrow to_pylist",
             timed(arrow.to_pylist, 5),
-            goal="time ≤ 1.0",
+            goal="speed ≥ 1.0",
         )

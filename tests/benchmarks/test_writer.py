@@ -2,30 +2,26 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+import confluent_kafka
+import orjson
+import psutil
 import pytest
 
 from nervix_ffi import BatchFailed
 from tests.benchmarks.jetstream import jetstream
-from tests.benchmarks.support import timed
+from tests.benchmarks.support import consume, graph, script_server, timed
 from tests.support import TIMEOUT_S, node_with
-from tests.support.endpoints import emitter, ingestor, override_reply
+from tests.support.endpoints import override_reply
 
 LINGER_S = 0.005
-BATCHING = "BATCH MAX MESSAGES 2000 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
+FIELDS = "id U64, score F64, page STRING, who STRING OPTIONAL, known BOOL"
+#: The events in a batch or a message, on a round trip.
+GROUP = 2000
+IN_FLIGHT = 64
 
-node = node_with(f"""
-    CREATE UNPACED DOMAIN lab; USE lab;
-    CREATE SCHEMA row (id U64, score F64, page STRING, who STRING OPTIONAL, known BOOL);
-    CREATE RELAY quiet SCHEMA row UNBRANCHED;
-    CREATE RELAY watched SCHEMA row UNBRANCHED;
-    {ingestor("quick", "quiet")}
-    {ingestor("gated", "watched")}
-    {emitter("out", "watched", tail=BATCHING)}
-    START;
-""")
+node = node_with(graph(FIELDS, GROUP))
 
 
 @pytest.fixture
@@ -50,46 +46,45 @@ def write_all(writer, events):
 
 
 def test_write_until_confirmed(compare, writer, events):
-    kafka = pytest.importorskip("confluent_kafka", reason="pip install -e '.[benchmarks]'")
-    orjson = pytest.importorskip("orjson", reason="pip install -e '.[benchmarks]'")
-    producer = kafka.Producer({"test.mock.num.brokers": 1, "acks": "all", "log_level": 0})
-
     def produce():
         for event in events:
             producer.produce("visits", orjson.dumps(event))
         assert producer.flush(TIMEOUT_S) == 0
 
-    compare(
-        "write(row), until all are confirmed",
-        timed(lambda: write_all(writer, events), parts=len(events)),
-        "confluent-kafka produce(orjson.dumps(row)) and flush",
-        timed(produce, parts=len(events)),
-        goal="time ≤ 0.67",
-    )
+    with script_server("kafka_mock") as port:
+        producer = confluent_kafka.Producer(
+            {"bootstrap.servers": f"127.0.0.1:{port}", "acks": "all", "log_level": 0}
+        )
+        compare(
+            "write(row), until all are confirmed",
+            timed(lambda: write_all(writer, events), parts=len(events)),
+            "confluent-kafka with orjson, mock broker",
+            timed(produce, parts=len(events)),
+            goal="speed ≥ 1.5",
+        )
 
 
 def test_write_consume_and_acknowledge(compare, session, events, tmp_path):
+    """The peer's events are grouped in advance, at no cost to it."""
+    groups = [events[start : start + GROUP] for start in range(0, len(events), GROUP)]
+
     def round_trip():
-        writing, remaining = pool.submit(write_all, writer, events), len(events)
-        while remaining:
-            with consumer.next(timeout=TIMEOUT_S) as delivery:
-                remaining -= len(delivery.rows())
-        writing.result()
+        for event in events:
+            writer.write(event)
+        consume(session, FIELDS, len(events), IN_FLIGHT, lambda delivery: len(delivery.rows()))
+        writer.flush(timeout=TIMEOUT_S)
 
     with (
-        session.open_producer("gated") as producer,
-        session.open_consumer("out") as consumer,
-        producer.writer() as writer,
-        ThreadPoolExecutor(1) as pool,
-        jetstream(str(tmp_path), 256) as nats,
+        session.open_producer("feed", credit_batches=IN_FLIGHT) as producer,
+        producer.writer(batch_rows=GROUP) as writer,
+        jetstream(tmp_path, IN_FLIGHT) as nats,
     ):
         compare(
             "an event written, consumed as a dict and acknowledged",
             timed(round_trip, parts=len(events)),
-            "NATS JetStream with JSON",
-            timed(lambda: nats.round_trip_json(events[:5000]), parts=5000),
-            goal="time ≤ 0.2",
-            rounds=5,
+            f"NATS JetStream with orjson, {GROUP:,} events a message",
+            timed(lambda: nats.round_trip(groups, orjson.dumps, orjson.loads), parts=len(events)),
+            goal="speed ≥ 1.0",
         )
 
 
@@ -99,14 +94,14 @@ def test_lone_event(compare, writer, events):
         "a lone event, until it is confirmed",
         timed(lambda: writer.write(events[0]).result(), calls=20),
         "the linger time plus two send([row])",
-        lambda: LINGER_S + 2 * round_trip(),
-        goal="time ≤ 1",
+        lambda: LINGER_S + 2 * round_trip().wall,
+        goal="speed ≥ 1.0",
     )
 
 
 @pytest.mark.parametrize("batches", ["completed", "handled", "unhandled"])
 def test_memory_is_flat(compare, node, session, events, batches):
-    process = pytest.importorskip("psutil", reason="pip install -e '.[benchmarks]'").Process()
+    process = psutil.Process()
     if batches != "completed":
         override_reply(node, "SubmitBatchRequest", "Draining", count=10**9)
 

@@ -1780,5 +1780,8 @@ fn producers_take_turns_at_a_full_window() {
             }
         }
     }
-    assert_eq!(senders, [first_open_id, second_open_id, first_open_id, second_open_id]);
+    assert_eq!(
+        senders,
+        [first_open_id, second_open_id, first_open_id, second_open_id]
+    );
 }
