@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from html import escape
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.values import Redacted
 from nervix_ffi._native.partial import reported
-from nervix_ffi._util.text import printable_text, truncate
+from nervix_ffi._util.text import escape_html, printable_text, truncate
 
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch
@@ -51,7 +50,9 @@ def show_outcome(outcome: Outcome) -> str:
                 for name, value in vars(detail).items()
                 if value is not None
             ]
-    return f"<pre>{escape(str(outcome))}</pre>" + (_table(["detail", ""], rows) if rows else "")
+    return f"<pre>{escape_html(str(outcome))}</pre>" + (
+        _table(["detail", ""], rows) if rows else ""
+    )
 
 
 def _table(names: Sequence[str], rows: Iterable[Sequence[object]], caption: str = "") -> str:
@@ -72,4 +73,4 @@ def _cell(value: object) -> str:
 
 
 def _text(value: object) -> str:
-    return escape(printable_text(truncate(str(value), MAX_VALUE_CHARS)))
+    return escape_html(printable_text(truncate(str(value), MAX_VALUE_CHARS)))

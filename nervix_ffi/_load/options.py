@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any, Literal, TypeAlias, TypedDict, get_args
 
 from nervix_ffi.errors import InvalidArgumentError
@@ -121,6 +120,7 @@ def _read_timezone(name: str) -> int | str | None:
         return int(f"{offset[1]}60") * (int(offset[2]) * 60 + int(offset[3]))
     import zoneinfo
     from importlib.resources import files
+    from pathlib import Path
 
     try:
         zoneinfo.ZoneInfo(name)

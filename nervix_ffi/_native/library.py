@@ -6,7 +6,6 @@ import ctypes
 import os
 from dataclasses import dataclass
 from functools import cache
-from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -28,6 +27,8 @@ __all__ = ["VARIABLE", "Library", "bundled", "compiled", "ffi", "has_extension",
 
 #: The environment variable that selects the library that owns sessions.
 VARIABLE = "NERVIX_CLIENT_LIBRARY"
+
+_PACKAGE = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 
 #: Every function of our two headers.
 FUNCTIONS = [name for name in dir(compiled) if name.startswith(("nx_", "nxx_"))]
@@ -91,13 +92,14 @@ def _load(path: str) -> ctypes.CDLL:
 
 
 def _resolve(dll: ctypes.CDLL, name: str, c_type: str) -> Any:
-    if not hasattr(dll, name):
+    function = getattr(dll, name, None)
+    if function is None:
         raise ImportError(
             f"{dll._name} is not a recognised Nervix client library: it has no function {name}. "
             f"Check {VARIABLE}, or reinstall the package if it is unset",
             path=dll._name,
         )
-    return ffi.cast(c_type, ctypes.cast(dll[name], ctypes.c_void_p).value)
+    return ffi.cast(c_type, ctypes.c_void_p.from_buffer(function).value)
 
 
 def _bind_official(dll: ctypes.CDLL) -> tuple[int, dict[str, Any]]:
@@ -115,7 +117,7 @@ def _bind_official(dll: ctypes.CDLL) -> tuple[int, dict[str, Any]]:
 
 
 def _open() -> tuple[Library, SimpleNamespace]:
-    bundled_path = str(Path(__file__).resolve().parents[1] / LIBRARY_FILE)
+    bundled_path = os.path.join(_PACKAGE, LIBRARY_FILE)
     path = os.environ.get(VARIABLE) or bundled_path
     if os.path.exists(path):  # Otherwise the system loader searches for it.
         path = os.path.realpath(path)
@@ -165,7 +167,10 @@ def get_include() -> str:
 
     Pass it to a C or C++ compiler with ``-I``, and link against ``library().path``.
     """
-    package = Path(__file__).resolve().parent.parent
-    installed = package / "include"
+    installed = os.path.join(_PACKAGE, "include")
     # An editable install uses the headers of the source tree.
-    return str(installed if installed.is_dir() else package.parent / "include")
+    return (
+        installed
+        if os.path.isdir(installed)
+        else os.path.join(os.path.dirname(_PACKAGE), "include")
+    )

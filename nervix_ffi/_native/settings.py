@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote, urlsplit
 
 from nervix_ffi._native.lexer import fold_name
 from nervix_ffi._native.library import lib
@@ -62,8 +60,10 @@ class Settings:
 
     def warn_about_cleartext(self) -> None:
         """Log a warning if the password would leave this machine without TLS."""
+        if not self.password:
+            return
         exposed = [name for name in self.servers if not _has_tls(name) and not _is_local(name)]
-        if self.password and exposed:
+        if exposed:
             logger.warning(
                 "the password is sent to %s without encryption; use nervixs:// or https://",
                 ", ".join(exposed),
@@ -104,6 +104,9 @@ def _has_tls(address: str) -> bool:
 
 
 def _is_local(address: str) -> bool:
+    import ipaddress  # Both are slow to import.
+    from urllib.parse import urlsplit
+
     try:
         host = urlsplit(address).hostname or ""
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
@@ -121,11 +124,17 @@ def _parse_addresses(text: str) -> list[str]:
     return addresses
 
 
+def _unquote(text: str) -> str:
+    from urllib.parse import unquote  # Slow to import.
+
+    return unquote(text)
+
+
 def _parse_query(query: str) -> dict[str, Any]:
     """Parse the options of a URL. Errors do not quote it, since it may contain a password."""
     options: dict[str, Any] = {}
     for pair in filter(None, query.split("&")):
-        name, _, value = map(unquote, pair.partition("="))
+        name, _, value = map(_unquote, pair.partition("="))
         if name not in ("ca_file", *TIMEOUT_OPTIONS):
             raise InvalidArgumentError(
                 f"the URL has an unknown option; use ca_file, {', '.join(TIMEOUT_OPTIONS)}"
@@ -146,7 +155,7 @@ def _parse_server(text: str, source: str) -> tuple[list[str], dict[str, Any]]:
     if url := _URL.fullmatch(text):
         username, _, password = (url["credentials"] or "").partition(":")
         parts = {"username": username, "password": password, "domain": url["domain"]}
-        settings = {name: unquote(value) for name, value in parts.items() if value}
+        settings = {name: _unquote(value) for name, value in parts.items() if value}
         settings |= _parse_query(url["query"] or "")
         return _parse_addresses(f"http{url['tls'].lower()}://{url['hosts']}"), settings
     if all(_ADDRESS.fullmatch(address.strip()) for address in text.split(",")):

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import takewhile
-from pathlib import Path
 
 from nervix_ffi._native.lexer import MAX_NAME_BYTES, identifier, redact, tokenize
 from nervix_ffi._native.library import lib
@@ -90,7 +88,8 @@ def read_script(source: str | os.PathLike[str]) -> str:
     if is_script(source):
         return str(source)
     try:
-        return Path(source).read_text(encoding="utf-8-sig")
+        with open(source, encoding="utf-8-sig") as file:
+            return file.read()
     except FileNotFoundError as error:
         hint = "no such file"
         if isinstance(source, str) and len(source.split()) > 1:
@@ -236,7 +235,7 @@ def subscribe_statement(
         return bind_params(source, params)
     relay = identifier(source, "relay")
     if name is None:
-        suffix = f"_{uuid.uuid4().hex}"
+        suffix = f"_{os.urandom(16).hex()}"
         name = relay[: MAX_NAME_BYTES - len(suffix)] + suffix
     words = ["CREATE SUBSCRIPTION", identifier(name, "subscription"), "TO", relay]
     if dropping:

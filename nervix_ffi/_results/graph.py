@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 from collections import Counter
 from dataclasses import dataclass
-from html import escape
 from typing import NamedTuple
 
-from nervix_ffi._util.text import printable, printable_name, truncate
+from nervix_ffi._util.text import escape_html, printable, printable_name, truncate
 from nervix_ffi._util.times import Duration
 from nervix_ffi.errors import InvalidArgumentError, ProtocolError
 
@@ -162,7 +161,9 @@ class Graph:
             )
         for node in self.nodes:
             x, y = places[node.id]
-            name, kind = (escape(printable(truncate(text, _MAX_LABEL_CHARS))) for text in node[1:])
+            name, kind = (
+                escape_html(printable(truncate(text, _MAX_LABEL_CHARS))) for text in node[1:]
+            )
             shapes.append(
                 f'<g transform="translate({x},{y})"><rect width="{width}" height="40" rx="6" '
                 f'fill="{"#dbeafe" if node.kind == "relay" else "#f3f4f6"}" stroke="gray"/>'

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import random
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
@@ -127,6 +126,8 @@ class Endpoint(Uncopyable):
                 ):
                     raise
                 unavailable = error.with_traceback(None)
+            import random  # Slow to import.
+
             pause(session, retry_until, random.uniform(backoff / 2, backoff))
             backoff = min(2 * backoff, MAX_OPEN_BACKOFF_S)
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -422,25 +422,22 @@ class Producer(Endpoint):
 
     def _submit(self, submission: CData, data: Batch | IpcData, deadline: Deadline) -> None:
         """Submit a batch or an IPC stream, waiting for credit and reopening if necessary."""
-        function: Callable[..., CData]
-        batch: tuple[object, ...]
         self._deliver()
-        with ExitStack() as buffers:
-            if isinstance(data, Batch):
-                function = lib.nxx_producer_submit
-                batch = (data._pointer,)
-            else:
-                function = lib.nxx_producer_submit_ipc
-                stream = buffers.enter_context(ffi.from_buffer("uint8_t[]", data))
-                batch = (stream, len(stream))
-            while True:
-                handle = self._handle
-                try:
-                    arguments = submission, *batch, TOKEN
-                    wait(handle, function, deadline, *arguments, between=self._deliver)
-                    return
-                except ReopenRequiredError as error:
-                    self._reopen_or_raise(handle, error, deadline)
+        if isinstance(data, Batch):
+            self._call(lib.nxx_producer_submit, deadline, submission, data._pointer)
+            return
+        with ffi.from_buffer("uint8_t[]", data) as stream:
+            self._call(lib.nxx_producer_submit_ipc, deadline, submission, stream, len(stream))
+
+    def _call(self, function: Callable[..., CData], deadline: Deadline, *arguments: object) -> None:
+        """Wait for a function of the producer, and repeat it after reopening."""
+        while True:
+            handle = self._handle
+            try:
+                wait(handle, function, deadline, *arguments, TOKEN, between=self._deliver)
+                return
+            except ReopenRequiredError as error:
+                self._reopen_or_raise(handle, error, deadline)
 
     def _drain(self, deadline: Deadline) -> None:
         """Wait for the batches in flight, without reporting their failures."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from types import FunctionType
 from typing import Any
@@ -53,6 +52,8 @@ def relaunch_with_library(path: str | None) -> None:
         raise ImportError("--library is empty; pass the path of a client library")
     if path is None or os.environ.get("NERVIX_CLIENT_LIBRARY") == path:
         return
+    import subprocess  # Slow to import.
+
     environment = {**os.environ, "NERVIX_CLIENT_LIBRARY": path}
     # After the restart, a failed import could only be reported as a traceback.
     trial = subprocess.run(

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable
-from concurrent.futures import Future
 
 
 class CallbackKindError(TypeError):
@@ -40,7 +40,9 @@ def call_back(callback: Callable[..., object], *arguments: object) -> None:
 
 def check_handled(result: object) -> None:
     """Like ``check_finished``, but also refuse work that was passed to another thread or loop."""
-    if isinstance(result, Future):
+    if result is None:
+        return
+    if isinstance(result, getattr(sys.modules.get("concurrent.futures"), "Future", ())):
         raise CallbackKindError("the handler returned a Future; wait for its result() instead")
     check_finished(result)
 

@@ -9,7 +9,6 @@ import signal
 import stat
 import sys
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import IO, Any, NoReturn
 
 # try_lock does not use filelock, because a forked child must be able to close its copy of a lock
@@ -30,7 +29,7 @@ if sys.platform == "win32":  # pragma: no cover
             return False
         return True
 
-    def sync_directory(path: Path) -> None:
+    def sync_directory(path: os.PathLike[str]) -> None:
         pass
 
     def make_private(path: str) -> None:
@@ -61,7 +60,7 @@ else:
             return False
         return True
 
-    def sync_directory(path: Path) -> None:
+    def sync_directory(path: os.PathLike[str]) -> None:
         """Make the renames in a directory durable."""
         descriptor = os.open(path, os.O_RDONLY)
         try:

@@ -49,3 +49,10 @@ def describe_partial(applied: tuple[str, ...], domain_status: dict[str, str] | N
     lines = [f"Already applied: {', '.join(applied)}."] if applied else []
     lines += [f"Domain {name} is {status}." for name, status in (domain_status or {}).items()]
     return "".join(f"\n{printable(line)}" for line in lines)
+
+
+def escape_html(text: str) -> str:
+    """Escape text for an HTML element or attribute."""
+    from html import escape  # Slow to import.
+
+    return escape(text)
