@@ -41,6 +41,19 @@ class Summary(NamedTuple):
     error: BaseException | None
     #: Why rows were not completed, apart from that error.
     reasons: list[str]
+    #: The rows that were neither completed nor saved.
+    unsaved: int
+
+
+class Report(NamedTuple):
+    """The outcome of a slice."""
+
+    counts: RowCounts
+    #: Whether the rows that were not completed are saved.
+    saved: bool
+    #: The error that must stop the write.
+    error: BaseException | None
+    reasons: list[str]
 
 
 class SupersededError(Exception):
@@ -58,6 +71,7 @@ class _Slice:
     digest: bytes
     stage: _Stage
     counts: RowCounts
+    saved: int = 0
 
 
 @dataclass
@@ -70,6 +84,8 @@ class _Task:
     diverged_at: int | None = None
     #: The rows that were recorded when attempts diverged. A later one may yield fewer.
     min_rows: int = 0
+    #: No slice from this one on has files. A claim's removals are certain only once it is reported.
+    files_end: int = 0
 
     def counts(self) -> RowCounts:
         total = sum((part.counts for part in self.slices), RowCounts())
@@ -86,6 +102,10 @@ class _Write:
     def add_reason(self, reason: str) -> None:
         if reason not in self.reasons and len(self.reasons) < _MAX_REASONS:
             self.reasons.append(reason)
+
+
+def _count_left(counts: RowCounts) -> int:
+    return counts.not_admitted + counts.failed + counts.unknown
 
 
 class SliceLedger:
@@ -111,17 +131,15 @@ class SliceLedger:
         write = self._find_write(attempt)
         task = self._find_task(attempt)
         earlier = task.slices[index] if index < len(task.slices) else None
-        discarded = range(0)
         if earlier is not None and earlier.digest != digest:
             task.min_rows = sum(astuple(task.counts()))
             task.diverged_at = index if task.diverged_at is None else min(index, task.diverged_at)
-            discarded = range(index, len(task.slices))
             del task.slices[index:]
             write.add_reason("Ray retried a task, which then yielded other rows")
         elif earlier is not None and earlier.stage is _Stage.REPORTED:
             return Claim(done=True)
-        elif earlier is not None:
-            discarded = range(index, index + 1)
+        discarded = range(index, task.files_end)
+        task.files_end = max(task.files_end, index + 1)
         in_doubt = task.diverged_at is not None and index >= task.diverged_at
         if not in_doubt and earlier is not None and earlier.counts.unknown:
             in_doubt = True
@@ -132,13 +150,18 @@ class SliceLedger:
         task.slices[index : index + 1] = [_Slice(digest, stage, counts)]
         return Claim(False, in_doubt, write.stopped, discarded)
 
-    def report(self, attempt: Attempt, index: int, counts: RowCounts, reason: str | None) -> None:
-        """Record the outcome of a claimed slice."""
-        part = self._find_task(attempt).slices[index]
+    def report(self, attempt: Attempt, index: int, report: Report) -> None:
+        """Record a claimed slice's outcome and error in one step: the error may name its file."""
+        task = self._find_task(attempt)
+        task.files_end = index + 1
+        part = task.slices[index]
         part.stage = _Stage.REPORTED
-        part.counts = counts
-        if reason is not None:
+        part.counts = report.counts
+        part.saved = _count_left(report.counts) if report.saved else 0
+        for reason in report.reasons:
             self._find_write(attempt).add_reason(reason)
+        if report.error is not None:
+            self.stop(attempt.write, report.error)
 
     def finish(self, attempt: Attempt) -> RowCounts:
         """Mark a task as finished, and return its counts."""
@@ -167,7 +190,8 @@ class SliceLedger:
             self._writes[write].add_reason("the write ended while a task was sending")
         state = self._writes.pop(write)
         counts = sum((task.counts() for task in state.tasks.values()), RowCounts())
-        return Summary(counts, state.error, state.reasons)
+        saved = sum(part.saved for task in state.tasks.values() for part in task.slices)
+        return Summary(counts, state.error, state.reasons, _count_left(counts) - saved)
 
     def _find_write(self, attempt: Attempt) -> _Write:
         if attempt.write not in self._writes:

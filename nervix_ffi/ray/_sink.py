@@ -31,7 +31,7 @@ from nervix_ffi import (
     connect,
 )
 from nervix_ffi.enums import OpenRefusal
-from nervix_ffi.ray._ledger import Attempt, Claim
+from nervix_ffi.ray._ledger import Attempt, Claim, Report
 from nervix_ffi.ray._slices import STATUSES, RowStore, hash_slice, iter_slices
 
 #: How often a slice's rows are offered while they are safe to send again.
@@ -84,7 +84,7 @@ class RoamingProducer:
         """Whether there is a producer."""
         return self._producer is not None
 
-    def open(self, is_stopped: Callable[[], bool] = bool) -> Producer:
+    def open(self, is_stopped: Callable[[], bool] = lambda: False) -> Producer:
         """Return the producer, after opening it if necessary."""
         end = time.monotonic() + self._target.open_timeout
         backoff = _MIN_BACKOFF_S
@@ -194,15 +194,18 @@ class Sink(Datasink[None]):
             result.counts.completed, **{status: sum(map(len, left[status])) for status in left}
         )
         outcomes = [rows.outcome for rows in result.failed + result.unknown + result.not_admitted]
-        reason = str(outcomes[0]) if outcomes and outcomes[0] and not error else None
+        reasons = [str(outcomes[0])] if outcomes and outcomes[0] and not error else []
         try:
             error = self._save(table, left, _file_name(attempt, index), error)
-        finally:
-            if error is not None:
-                self._stop(error)
-            # An actor runs one caller's calls in order, so this precedes the next claim.
-            self.ledger.report.remote(attempt, index, counts, reason)
-        if self.store is None and (error or claim.stopped or counts.not_admitted):
+            report = Report(counts, self.store is not None, error, reasons)
+            must_abort = self.store is None and (error or claim.stopped or counts.not_admitted)
+        except (OSError, pyarrow.ArrowException) as failure:
+            reasons.append(f"saving failed: {failure}")
+            report = Report(counts, False, _relocate(error), reasons)
+            must_abort = True
+        # An actor runs one caller's calls in order, so this precedes the next claim.
+        self.ledger.report.remote(attempt, index, report)
+        if must_abort:
             self._abort()
 
     def _send(
@@ -248,9 +251,7 @@ class Sink(Datasink[None]):
             if bad_row is not None and any(bad_row in rows for rows in ranges):
                 file = path
                 position = sum(len(range(rows.start, min(rows.stop, bad_row))) for rows in ranges)
-        if isinstance(error, DataError):  # The row's number in its slice means nothing to the user.
-            return DataError(error.reason, file=file, row=position, column=error.column)
-        return error
+        return _relocate(error, file, position)
 
     def _is_stopped(self) -> bool:
         return bool(ray.get(self.ledger.is_stopped.remote(self.write_id)))
@@ -262,6 +263,13 @@ class Sink(Datasink[None]):
         self._stop()
         drain(self.ledger, self.write_id)
         raise RowsLeftError("not every row was completed; nervix_ffi.ray.write reports why")
+
+
+def _relocate(error: Error | None, file: str | None = None, row: int | None = None) -> Error | None:
+    """Replace a bad row's number in its slice, which means nothing to the user."""
+    if isinstance(error, DataError):
+        return DataError(error.reason, file=file, row=row, column=error.column)
+    return error
 
 
 def _file_name(attempt: Attempt, index: int) -> str:

@@ -75,6 +75,10 @@ def _nest(tensors: pyarrow.ExtensionArray) -> pyarrow.Array:
     else:
         values = present.flatten()
         lengths = numpy.tile(numpy.array(tensors.type.shape, "int64"), (len(present), 1))
+    is_rays = tensors.type.extension_name.startswith("ray.")
+    if is_rays and pyarrow.types.is_fixed_size_binary(values.type):  # numpy's padded UTF-32.
+        texts = [cell.decode("utf-32-le").rstrip("\0") for cell in values.to_pylist()]
+        values = pyarrow.array(texts, pyarrow.large_string())
     shapes = numpy.zeros((len(storage), lengths.shape[1]), "int64")
     shapes[~is_null] = lengths
     for depth in reversed(range(shapes.shape[1])):
@@ -112,9 +116,11 @@ class RowStore:
             self._filesystem.delete_file(probe)
 
     def save(self, status: str, name: str, table: pyarrow.Table) -> str:
-        """Write a file, and return its path."""
+        """Write a file, and return its path. Readers skip what a killed task leaves behind."""
         file = f"{status}/{name}.parquet"
-        pyarrow.parquet.write_table(table, f"{self._root}/{file}", filesystem=self._filesystem)
+        hidden = f"{self._root}/{status}/.{name}.part"
+        pyarrow.parquet.write_table(table, hidden, filesystem=self._filesystem)
+        self._filesystem.move(hidden, f"{self._root}/{file}")
         return f"{self.path}/{file}"
 
     def remove(self, name: str) -> None:

@@ -58,7 +58,7 @@ class WriteIncomplete(Error):
                 "The job ended early: rows that it never reached are not counted or saved."
             )
         if self.unprocessed_path is not None:
-            lines.append(f"Rows that were not completed are saved in {self.unprocessed_path}.")
+            lines.append(f"The saved rows are in {self.unprocessed_path}.")
         if counts is None or counts.failed or counts.unknown:
             lines.append("Failed and unknown rows may have had effects; check before resending.")
         return str(Error("\n".join(lines)))  # Escapes the server's text.
@@ -109,7 +109,8 @@ def write(
     Raises:
         WriteIncomplete: Some rows were not completed, or the job ended early.
         InvalidArgumentError: `unprocessed_path` has files, or the dataset's context has
-            `max_errored_blocks`, or a checkpoint without `idempotent`. Nothing was sent.
+            `max_errored_blocks`, Ray Data's own reconstruction, or a checkpoint without
+            `idempotent`. Nothing was sent.
         ConnectError: The driver cannot reach a server or log in. Nothing was sent.
         RejectedError: The ingestor cannot be opened. Nothing was sent.
     """
@@ -140,9 +141,14 @@ def write(
 
 
 def _check_context(dataset: Dataset, idempotent: bool) -> bool:
-    """Refuse settings with which Ray would lose rows. Return whether it keeps a checkpoint."""
+    """Refuse settings that would lose or repeat rows. Return whether Ray keeps a checkpoint."""
     if dataset.context.max_errored_blocks:
         raise InvalidArgumentError("set max_errored_blocks to 0, or Ray drops rows unreported")
+    if dataset.context.enable_ray_data_reconstruction:
+        raise InvalidArgumentError(
+            "Ray Data's own reconstruction repeats a lost task as a new one, which would send its "
+            "rows again; leave the job's lineage reconstruction enabled"
+        )
     checkpointed = dataset.context.checkpoint_config is not None
     if checkpointed and not idempotent:
         raise InvalidArgumentError(
@@ -191,7 +197,8 @@ def _close_ledger(sink: Sink) -> tuple[Summary | None, BaseException | None]:
 def _conclude(sink: Sink, ended_by: BaseException | None) -> RowCounts:
     """Return the counts of a complete write, and raise with them otherwise."""
     summary, late = _close_ledger(sink)
-    counts, stopped_by, reasons = summary or (None, None, ["the actor that kept the counts died"])
+    lost = (None, None, ["the actor that kept the counts died"], 0)
+    counts, stopped_by, reasons, unsaved = summary or lost
     cause = stopped_by or ended_by or late
     if cause is None and counts is not None and counts == RowCounts(counts.completed):
         return counts
@@ -199,6 +206,8 @@ def _conclude(sink: Sink, ended_by: BaseException | None) -> RowCounts:
         detail = getattr(cause, "cause", cause)  # Ray's wrapper prints a whole traceback.
         reasons = [f"{type(detail).__name__}: {detail}".removesuffix(": "), *reasons]
     path = None if sink.store is None else sink.store.path
+    if path is not None and unsaved:
+        reasons = [*reasons, f"{unsaved} of the rows that were not completed could not be saved"]
     incomplete = WriteIncomplete(counts, "; ".join(reasons), ended_by is not None, path)
     for interruption in (ended_by, late):
         if interruption is not None and not isinstance(interruption, Exception):

@@ -33,7 +33,9 @@ class Local:
     """Stands for a dataset. It runs one task, with a block for each attempt."""
 
     def __init__(self, *attempts: Any, checkpoint: object = None) -> None:
-        self.context = SimpleNamespace(max_errored_blocks=0, checkpoint_config=checkpoint)
+        self.context = SimpleNamespace(
+            max_errored_blocks=0, enable_ray_data_reconstruction=False, checkpoint_config=checkpoint
+        )
         self._attempts = attempts
 
     def write_datasink(self, sink: Any, **_: object) -> None:
@@ -162,6 +164,46 @@ def test_checkpoint_needs_idempotent_and_complete_tasks(shop: Shop, write: Any) 
     assert incomplete(write, sales, idempotent=True).unreached, "the task did not raise"
 
 
+@pytest.mark.parametrize("setting", ["max_errored_blocks", "enable_ray_data_reconstruction"])
+def test_settings_that_falsify_the_counts_are_refused(write: Any, setting: str) -> None:
+    from ray.data import DataContext
+
+    assert hasattr(DataContext, setting)
+    sales = Local(make_sales([1]))
+    setattr(sales.context, setting, True)
+    with pytest.raises(InvalidArgumentError):
+        write(sales, idempotent=True)
+
+
+def test_failed_save_is_reported(
+    write: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def fill_disk(_: object, path: str, **__: object) -> None:
+        Path(path).write_bytes(b"PAR1")
+        raise OSError("disk full")
+
+    monkeypatch.setattr("pyarrow.parquet.write_table", fill_disk)
+    error = incomplete(write, Local(make_sales(["x"])), unprocessed_path=tmp_path)
+    assert (error.counts, error.__cause__.row) == (RowCounts(not_admitted=1), None)
+    assert "disk full; 1 of the rows that were not completed could not be saved" in str(error)
+    assert read_saved(tmp_path) == []
+
+
+def test_retry_removes_the_files_that_an_earlier_one_left() -> None:
+    from nervix_ffi.ray._ledger import Attempt, Report, SliceLedger
+
+    ledger = SliceLedger()
+    attempt = Attempt("write", 0, "id")
+    ledger.open("write")
+    ledger.begin(attempt)
+    for index in range(3):
+        assert not ledger.claim(attempt, index, b"first", 1).discarded
+        ledger.report(attempt, index, Report(RowCounts(failed=1), True, None, []))
+    for _ in range(2):  # The first retry dies before it has removed them.
+        assert ledger.claim(attempt, 1, b"other", 1).discarded == range(1, 3)
+    assert ledger.close("write").unsaved == 2
+
+
 def test_unusable_unprocessed_path_sends_nothing(shop: Shop, write: Any, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(InvalidArgumentError, match="already has files"):
@@ -202,11 +244,21 @@ def test_tensors_become_lists() -> None:
     cube = numpy.arange(24).reshape(4, 3, 2)
     ragged = [numpy.arange(n * 2).reshape(n, 2) for n in (2, 0, 1, 3)]
     columns = {"cube": cube, "flags": cube[:, 0] > 8, "ragged": ragged}
+    columns["words"] = numpy.array([["a", "größe"], ["", "b"]] * 2)
+    columns["tokens"] = [numpy.array(["a", "größe"][:n], "U5") for n in (1, 2, 1, 2)]
     table = pyarrow.table({name: ArrowTensorArray.from_numpy(v) for name, v in columns.items()})
     (unpacked,) = iter_slices([table.slice(1)], 1 << 20)
     assert unpacked.to_pydict() == {
         name: [tensor.tolist() for tensor in values[1:]] for name, values in columns.items()
     }
+
+
+def test_pickled_objects_are_not_sent_as_bytes() -> None:
+    from ray.data.block import BlockAccessor
+
+    block = BlockAccessor.batch_to_block({"n": [b"a", object()]})
+    with pytest.raises(DataError, match="pickled"):
+        nervix_ffi.Batch.from_data(nervix_ffi.Schema("n BYTES"), block, cast=True)
 
 
 def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:

@@ -177,6 +177,9 @@ fn refusal(column: &Field) -> Option<&'static str> {
         "arrow.parquet.variant" | "parquet.variant" => {
             Some("VARIANT is not supported; convert it to JSON")
         }
+        "ray.data.arrow_pickled_object" => {
+            Some("Ray has pickled these values; convert them to a type that Arrow has")
+        }
         _ => None,
     }
 }
