@@ -64,10 +64,11 @@ def iter_batches(
 
 
 def is_single_pass(source: object) -> bool:
-    """Return whether the source is an iterator. Files can be rewound, and cursors executed."""
-    if is_file(source) or is_cursor(source):
+    """Return whether reading consumes the source. A cursor does not show if it was run again."""
+    if is_file(source):
         return False
-    return isinstance(source, (Iterator, AsyncIterator)) or hasattr(source, "read_next_batch")
+    is_reader = hasattr(source, "read_next_batch") or (is_cursor(source) and not is_table(source))
+    return is_reader or isinstance(source, (Iterator, AsyncIterator))
 
 
 @contextmanager
@@ -186,6 +187,8 @@ class _Splitter:
                 if not (is_file(item) or is_table(item)):
                     kind = type(item).__name__
                     raise TypeError(f"row {self._position} is of type {kind}, not a dict or model")
+                if is_single_pass(item):
+                    self._seen.add_iterator(item)
                 yield from self._split(item)
 
     def _split_rows(self, rows: list[Row]) -> Batches:

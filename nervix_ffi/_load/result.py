@@ -239,6 +239,7 @@ class LoadRecord:
 
     def check_end(self) -> None:
         """Refuse a source that has ended before the rows that were to be skipped or resent."""
+        self.source.check_end()
         expected = max([self._skipped, *(rows.stop for rows in (*self._kept, *self._resending))])
         if self.source.rows < expected:
             raise InvalidArgumentError(

@@ -52,8 +52,13 @@ class SourceRecord:
         self._next_file += len(files)
         self._is_listed |= is_whole_source
 
+    def check_end(self) -> None:
+        """Refuse an iterable of paths that has ended before those of the resumed load."""
+        if 0 < self._next_file < len(self._files):
+            raise _other_files(f"there are {self._next_file} instead of {len(self._files)}")
+
     def add_iterator(self, source: object) -> None:
-        """Record an iterator or pipe, which cannot repeat what was read from it."""
+        """Record an iterator, cursor or pipe, which cannot repeat what was read from it."""
         if any(spent() is source for spent in self._spent[: self._resumed_spent]):
             raise InvalidArgumentError(
                 f"the resumed load has already read from this {type(source).__name__}; "

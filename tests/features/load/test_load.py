@@ -9,6 +9,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import pandas
 import polars
 import pyarrow as pa
@@ -161,6 +162,27 @@ def test_resume_refuses_a_spent_or_short_source(node: LoopbackNode) -> None:
         for options in ({"resume": first}, {"skip": 100}):
             with pytest.raises(nervix_ffi.InvalidArgumentError, match="only 99 rows"):
                 quick.load(ROWS[:99], **options)  # type: ignore[arg-type]
+
+
+def test_resume_refuses_an_iterator_of_fewer_files(node: LoopbackNode, tmp_path: Path) -> None:
+    paths = [tmp_path / "a.csv", tmp_path / "b.csv"]
+    for path in paths:
+        path.write_text("id\n1\n")
+    with connect(node) as session, producer(session) as quick:
+        first = interrupt(quick, paths)
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="1 instead of 2"):
+            quick.load(iter(paths[:1]), resume=first)
+        assert quick.load(iter(paths), resume=first).rows == 2
+
+
+def test_resume_refuses_a_partly_read_cursor_or_inner_reader(node: LoopbackNode) -> None:
+    query = "SELECT range AS id FROM range(40000)"
+    with connect(node) as session, producer(session) as quick, duckdb.connect() as database:
+        for source in (database.execute(query), [TABLE.to_reader(100)]):
+            first = interrupt(quick, source)
+            with pytest.raises(nervix_ffi.InvalidArgumentError, match="already read"):
+                quick.load(source, resume=first)
+        assert quick.load(database.cursor().execute(query), resume=first).rows == 40_000
 
 
 def test_validate_sends_nothing(node: LoopbackNode) -> None:
