@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -29,6 +30,9 @@ from nervix_ffi.errors import DataError, InvalidArgumentError
 
 #: The memory for trying a type on some rows.
 TRIAL_BYTES = 64 << 20
+
+#: Digits without letters, as in ``01067``, ``31/01/2024`` or ``$5``: rarely the name of a column.
+_NUMERIC = re.compile(r"\W*\d[\W\d]*")
 
 
 @dataclass
@@ -136,7 +140,9 @@ def _check_header(file: InputFile, columns: list[_Column], warn: Callable[[str],
     for column in named:
         own = set(column.header_types or ()) - {"STRING"}
         below = own if column.types is None else set(column.types) - {"STRING"}
-        if below:
+        if _NUMERIC.fullmatch(column.name):
+            fits.append(True)
+        elif below:
             fits.append(not own.isdisjoint(below))
     repeated = sum(column.repeats_header for column in named)
     if all(fits) if fits else 2 * repeated > len(named):
@@ -147,6 +153,11 @@ def _check_header(file: InputFile, columns: list[_Column], warn: Callable[[str],
         )
     if 2 * len(named) < len(columns):
         warn(f"{file.name}: most header cells are empty; if that is a title, pass --skip-lines")
+    elif not fits and named and columns[0].name:  # pandas leaves the name of its index empty.
+        warn(
+            f"{file.name}: the first line may not be the header, as no column shows it; "
+            "pass --header if it is, --columns if it is a row, or --skip-lines if it is a title"
+        )
 
 
 def _suggest_nulls(

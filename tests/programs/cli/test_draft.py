@@ -33,6 +33,8 @@ def draft(content: str, *, header: bool = False, **options: Any) -> tuple[str, s
         "lamp,0.5,?\ndesk,1,2",
         "2024-01-31,lamp\n2024-02-01,desk",
         "1,2",
+        "01067,Dresden,5\n10115,Berlin,6",
+        "31/01/2024,lamp\n01/02/2024,desk",
         "p,x,s\ne,x,s\np,b,y",
     ],
 )
@@ -44,7 +46,7 @@ def test_first_line_of_data_is_refused(content: str) -> None:
     assert draft(content, columns=columns)
 
 
-@pytest.mark.parametrize("content", ["id,2023\n1,2", ",a\n0,x", "a,b\na,x", "a,b", "n\n1"])
+@pytest.mark.parametrize("content", ["id,2023\n1,2", ",a\n0,x", "n\n1"])
 def test_plausible_header_is_accepted(content: str) -> None:
     assert draft(content)[1] == ""
 
@@ -60,6 +62,12 @@ def test_plausible_header_is_accepted(content: str) -> None:
 def test_warnings_name_the_option_that_ends_them(content: str, advice: str, options: Any) -> None:
     assert advice in draft(content)[1]
     assert draft(content, **options)[1] == ""
+
+
+@pytest.mark.parametrize("content", ["a,b\na,x", "a,b", "Ada,London\nBob,Paris", "Title\na;b\n1;2"])
+def test_first_line_above_text_is_accepted_with_a_warning(content: str) -> None:
+    assert "may not be the header" in draft(content)[1]
+    assert draft(content, header=True)[1] == ""
 
 
 def test_names_keep_their_letters() -> None:
