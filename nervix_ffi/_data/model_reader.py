@@ -38,6 +38,9 @@ _READ_AS: dict[Type | int, dict[type, Converter]] = {
     Type.DURATION: {Duration: None, timedelta: Duration.to_timedelta, int: None},
 }
 
+#: Stands for the result of a default factory. Any value but the received one may be that default.
+_VARYING = object()
+
 
 class RowContainer:
     """The ``rows`` method of batches, deliveries and events."""
@@ -95,7 +98,7 @@ def model_reader(
     for name, hint in hints.items():
         field = by_name.get(name.lower())
         if field is None:
-            if name in excluded_names(model):
+            if name in excluded_names(model) and not pydantic_fields(model)[name].is_required():
                 continue
             raise _mismatch(model, name, f"the schema has no such field ({', '.join(by_name)})")
         sources[name] = field.name
@@ -131,14 +134,23 @@ def model_reader(
             instance = construct(values)
             # A constructor or a validator can drop a value in ways that cannot be foreseen.
             for name, default in defaults.items():
-                is_default = getattr(instance, name, default) == default
-                if is_default and default not in (values[name], row[sources[name]]):
+                actual = getattr(instance, name, default)
+                if (default is _VARYING or _is_equal(actual, default)) and not (
+                    _is_equal(actual, values[name]) or _is_equal(actual, row[sources[name]])
+                ):
                     raise _replaced(model, sources[name])
         except END_OF_ITERATION as error:
             raise DataError(f"{model.__name__} raised {type(error).__name__}") from error
         return instance
 
     return read
+
+
+def _is_equal(first: Any, second: Any) -> bool:
+    try:
+        return bool(first == second or (first != first and second != second))  # NaN
+    except (ValueError, TypeError):  # A constructor has made it a numpy array or pandas.NA.
+        return False
 
 
 def _mismatch(model: type, name: str, reason: str) -> TypeMismatchError:
@@ -166,19 +178,18 @@ def _unreachable_names(model: Any, hints: dict[str, Hint]) -> list[str]:
 
 
 def _find_defaults(model: Any) -> dict[str, Any]:
-    """Return the default of each attribute whose default is always the same."""
-    if infos := pydantic_fields(model):
-        given = {name: info for name, info in infos.items() if not info.is_required()}
-    elif dataclasses.is_dataclass(model):
-        given = {field.name: field for field in dataclasses.fields(model)}
-    else:
-        return dict(getattr(model, "_field_defaults", {}))
-    defaults = {}
+    """Return the default of each attribute that has one."""
+    fields = dataclasses.fields(model) if dataclasses.is_dataclass(model) else ()
+    given: dict[str, Any] = {field.name: field for field in fields}
+    given |= {name: info for name, info in pydantic_fields(model).items() if not info.is_required()}
+    defaults = dict(getattr(model, "_field_defaults", {}))
     for name, info in given.items():
         if info.default_factory in (list, tuple, str, bytes, int, float, bool):
             defaults[name] = info.default_factory()
         elif info.default_factory in (None, dataclasses.MISSING):
             defaults[name] = info.default
+        else:
+            defaults[name] = _VARYING
     return {name: value for name, value in defaults.items() if value is not dataclasses.MISSING}
 
 
@@ -197,7 +208,9 @@ def _find_converter(hint: Hint, levels: Sequence[Level]) -> Converter:
 def _find_constructor(model: Any, names: list[str]) -> Callable[[dict[str, Any]], Any]:
     fields = dataclasses.fields(model) if hasattr(model, "__dataclass_fields__") else ()
     late = [field.name for field in fields if not field.init and field.name in names]
-    validated = is_pydantic(model) or "__pydantic_validator__" in vars(model)
+    # A standard dataclass inherits the validator of a pydantic one, but does not use it.
+    decorated = (vars(base) for base in model.__mro__ if "__dataclass_fields__" in vars(base))
+    validated = is_pydantic(model) or "__pydantic_validator__" in next(decorated, ())
     paths = _find_paths(model, [name for name in names if name not in late]) if validated else {}
 
     def construct(values: dict[str, Any]) -> Any:

@@ -90,8 +90,14 @@ def excluded_names(model: Any) -> frozenset[str]:
 
 def pydantic_fields(model: Any) -> dict[str, Any]:
     """Return the FieldInfo of each attribute, or nothing for a model of another kind."""
-    fields: dict[str, Any] = vars(model).get("__pydantic_fields__", {})
+    fields: dict[str, Any] = getattr(model, "__pydantic_fields__", {})
     return fields
+
+
+def _computed_fields(model: Any) -> dict[str, Any]:
+    """Return the ComputedFieldInfo of each computed field of a pydantic model or dataclass."""
+    computed = getattr(getattr(model, "__pydantic_decorators__", None), "computed_fields", {})
+    return {name: decorator.info for name, decorator in computed.items()}
 
 
 @lru_cache(maxsize=256)
@@ -99,7 +105,7 @@ def _attribute_names(model: Any) -> tuple[str, ...] | None:
     if dataclasses.is_dataclass(model):
         return tuple(field.name for field in dataclasses.fields(model))
     if is_pydantic(model):
-        return (*model.model_fields, *model.model_computed_fields)
+        return tuple(model.model_fields)
     return getattr(model, "_fields", None) if issubclass(model, tuple) else None
 
 
@@ -108,7 +114,8 @@ def _sent_names(model: Any) -> tuple[str, ...] | None:
     names = _attribute_names(model)
     if names is None:
         return None
-    return tuple(name for name in names if name not in excluded_names(model))
+    included = (name for name in names if name not in excluded_names(model))
+    return (*included, *_computed_fields(model))
 
 
 def as_dict(row: Any) -> dict[Any, Any] | None:
@@ -150,6 +157,7 @@ def model_hints(model: Any) -> dict[str, Hint]:
             f"expected a dataclass, NamedTuple, TypedDict or pydantic model class, not {actual}"
         )
     if is_pydantic(model):
+        model.model_rebuild(raise_errors=False)  # Resolves classes that were defined after it.
         return {
             name: _parse_hint(info.rebuild_annotation())
             for name, info in model.model_fields.items()
@@ -175,7 +183,7 @@ def _resolve_annotations(model: Any) -> dict[str, Any]:
 def computed_hints(model: Any) -> dict[str, Hint]:
     """Return a pydantic model's computed fields, which are sent but never read."""
     hints = {}
-    for name, info in getattr(model, "model_computed_fields", {}).items():
+    for name, info in _computed_fields(model).items():
         getter = getattr(info.wrapped_property, "fget", None) or info.wrapped_property.func
         annotations = get_type_hints(getter, include_extras=True)
         hints[name] = _parse_hint(annotations.get("return", info.return_type))

@@ -115,7 +115,7 @@ def plain(value: Any) -> Any:
     A subclass gives the value of its base class, whatever it overrides.
     """
     kind = type(value)
-    if kind in _IMMUTABLE:
+    if kind in _IMMUTABLE or is_secret(value):
         return value
     for base, read in _BASE_VALUES:
         if issubclass(kind, base):

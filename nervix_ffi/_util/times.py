@@ -187,7 +187,8 @@ def _format_fraction(nanoseconds: int) -> str:
 
 def _is_count(value: object) -> bool:
     """Return whether a value is an integer that has no other meaning."""
-    return hasattr(type(value), "__index__") and type(value) not in (bool, Timestamp, Duration)
+    is_integer = hasattr(type(value), "__index__") and not getattr(value, "ndim", 0)  # No array.
+    return is_integer and type(value) not in (bool, Timestamp, Duration)
 
 
 def _span_ns(value: Any) -> int | None:

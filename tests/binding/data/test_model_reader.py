@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
+import time
 from dataclasses import KW_ONLY, InitVar, dataclass, field
 from enum import Enum
 from typing import Annotated, Any, TypedDict
 
+import numpy as np
 import pydantic
 import pytest
 import sqlmodel
@@ -93,8 +96,31 @@ class InitOnly:
     b: InitVar[int] = 0
 
 
+@dataclass
+class Regenerates:
+    b: int = field(default_factory=time.time_ns)
+
+    def __post_init__(self) -> None:
+        self.b = time.time_ns()
+
+
+@pydantic.dataclasses.dataclass
+class PydanticInitOnly:
+    b: int = Field(0, init_var=True)
+
+
 @pytest.mark.parametrize(
-    "model", [DropsKey, FallsBack, SharedAlias, IgnoresArgument, NotDecorated, InitOnly]
+    "model",
+    [
+        DropsKey,
+        FallsBack,
+        SharedAlias,
+        IgnoresArgument,
+        NotDecorated,
+        InitOnly,
+        Regenerates,
+        PydanticInitOnly,
+    ],
 )
 def test_default_never_replaces_a_value(model: type) -> None:
     with pytest.raises((DataError, TypeMismatchError), match=r"\bb\b"):
@@ -107,6 +133,44 @@ def test_validators_may_change_values() -> None:
         b: Annotated[int, pydantic.AfterValidator(lambda n: 2 * n)] = 0
 
     assert [row.model_dump() for row in BATCH.rows(Doubles)] == [{"a": 1, "b": 4}]
+
+
+def test_values_without_plain_equality() -> None:
+    @dataclass
+    class Model:
+        x: float = field(default_factory=time.time)
+        v: Any = field(default_factory=list)
+
+        def __post_init__(self) -> None:
+            self.v = np.array(self.v)
+
+    batch = Batch.from_data(Schema("x F64, v VEC<I64>"), [{"x": math.nan, "v": [1, 2]}])
+    assert batch.rows(Model)[0].v.tolist() == [1, 2]
+
+
+def test_subclass_of_a_pydantic_dataclass() -> None:
+    @pydantic.dataclasses.dataclass
+    class Parent:
+        a: int = Field(0, alias="A")
+        b: int = Field(0, exclude=True)
+
+        @pydantic.computed_field  # type: ignore[prop-decorator]
+        @property
+        def total(self) -> int:
+            return self.a + self.b
+
+    class Child(Parent):
+        pass
+
+    assert Batch.from_data(Schema(Child), BATCH.rows(Child)).rows() == [{"a": 1, "total": 3}]
+
+
+class DefinedFirst(BaseModel):
+    a: Lookup
+
+
+def test_annotation_may_name_a_later_class() -> None:
+    assert BATCH.rows(DefinedFirst)[0].a is Lookup.ONE
 
 
 class Lookup(Enum):
@@ -153,13 +217,22 @@ def test_excluded_fields_are_read_but_not_sent() -> None:
     assert str(Schema(Model)) == "a I64"
     assert Batch.from_data(Schema(Model), [Model(a=1, b=2)]).rows(Model) == [Model(a=1)]
     assert BATCH.rows(Model) == [Model(a=1, b=2)]
+    with pytest.raises(TypeMismatchError):
+        BATCH.rows(pydantic.create_model("Required", c=(int, Field(exclude=True))))
 
 
 class Token(pydantic.SecretStr):
     pass
 
 
-@pytest.mark.parametrize("secret", [pydantic.SecretStr("x"), Token("x"), pydantic.Secret[str]("x")])
+class Password(str):
+    __slots__ = ()
+    get_secret_value = str.__str__
+
+
+@pytest.mark.parametrize(
+    "secret", [pydantic.SecretStr("x"), Token("x"), Password("x"), pydantic.Secret[str]("x")]
+)
 def test_secret_needs_a_sensitive_field(secret: object) -> None:
     assert read(iter([{"n": secret}]), Schema("n STRING SENSITIVE")) == [{"n": "x"}]
     for kind, value in (("STRING", secret), ("VEC<STRING>", [secret]), ("STRING", {"k": secret})):

@@ -70,6 +70,11 @@ def test_arithmetic(result: object, expected: object) -> None:
     assert (type(result), result) == (type(expected), expected)
 
 
+def test_arithmetic_with_an_array() -> None:
+    result: Any = Timestamp(5) - np.array([1, 2])
+    assert result.tolist() == [4, 3]
+
+
 def test_only_repr_differs_from_int() -> None:
     assert repr(Timestamp(-(2**63))) == "<Timestamp 1677-09-21T00:12:43.145224192Z>"
     assert repr(Duration(-1_500_000_000)) == "<Duration -0:00:01.500>"
