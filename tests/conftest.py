@@ -19,7 +19,7 @@ from nervix_ffi.testing import DemoShop, LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS, build_imitations
 from tests.conformance.wire import reader
 from tests.support import GRAPH, STRESS_SEED, connect, node_with
-from tests.support.both_apis import AsyncioDriver
+from tests.support.asyncio_driver import AsyncioDriver
 from tests.support.plexus import translate_graphs
 
 # Show the compared values when an assertion fails in a helper module.

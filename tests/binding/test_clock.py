@@ -27,6 +27,7 @@ from tests.support import (
     connect,
     count_requests,
     counts,
+    eventually,
     is_gap,
     next_event,
     publish,
@@ -236,8 +237,7 @@ def test_ticks_and_generations(node: LoopbackNode, clock: nervix_ffi.Clock) -> N
     # Unread ticks are coalesced into the newest.
     for _ in range(5):
         advance(node, "1s")
-    while clock.read().tick.id < 102:  # type: ignore[union-attr]
-        time.sleep(0.001)
+    eventually(lambda: clock.read().tick.id >= 102)
     newest = expect_event(clock, ClockTick)
     assert (newest.id, newest.logical_boundary) == (102, ORIGIN + 101 * PERIOD)
     execute(node, "STOP;")

@@ -97,9 +97,9 @@ def wait(node: LoopbackNode, **conditions: Any) -> dict[str, Any]:
     return node.control("wait", timeout_ms=int(TIMEOUT_S * 1000), **conditions)
 
 
-def eventually(condition: Callable[[], object]) -> None:
+def eventually(condition: Callable[[], object], timeout: float = TIMEOUT_S) -> None:
     """Block until a condition holds that nothing announces."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = time.monotonic() + timeout
     while not condition():
         assert time.monotonic() < deadline, "the condition never held"
         time.sleep(0.002)

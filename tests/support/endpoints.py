@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S
@@ -103,3 +105,8 @@ def count_forbidden_resends(node: LoopbackNode) -> int:
     """Count the batches that were resent in violation of the protocol."""
     number: int = node.counts()["batches"]["forbidden_resends"]
     return number
+
+
+def set_exit_flush(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    """Set how long a block that raises waits for its batches."""
+    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", seconds)

@@ -6,12 +6,13 @@ import ctypes
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import nervix_ffi
 from nervix_ffi import Consumer, Delivery, Rows, Session
+from tests.support import eventually
 
 URI = "http://fake"
 REFERENCE = "reference-1"
@@ -46,15 +47,8 @@ def live_objects() -> dict[str, int]:
     return {kind: count for index, kind in enumerate(KINDS) if (count := fake.fake_live(index))}
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.001)
-
-
 def wait_until_blocked(calls: int = 1) -> None:
-    wait_until(lambda: fake.fake_waiting() >= calls)
+    eventually(lambda: fake.fake_waiting() >= calls)
 
 
 @contextmanager

@@ -30,9 +30,9 @@ from tests.abi.fake.support import (
     deliver,
     fake,
     signal_when_blocked,
-    wait_until,
     wait_until_blocked,
 )
+from tests.support import eventually
 
 
 @pytest.mark.rule("B-12")
@@ -131,7 +131,7 @@ def test_submission_holds_credit_until_collected(session: Session, producer: Pro
 
 def test_send_waits_for_outcome(session: Session, producer: Producer) -> None:
     def resolve(identity: int, result: int) -> None:
-        wait_until(producer.pending)
+        eventually(producer.pending)
         session.execute(f"outcome {identity} {result} 3")
 
     with ThreadPoolExecutor(1) as pool:
@@ -349,7 +349,7 @@ def test_iteration_survives_interruption(session: Session, consumer: Consumer) -
     with ThreadPoolExecutor(1) as pool, consumer:
         reader = pool.submit(read)
         session.execute("deliver 1")
-        wait_until(lambda: len(settlements) == 2)
+        eventually(lambda: len(settlements) == 2)
         wait_until_blocked()
         consumer.close()
         reader.result()

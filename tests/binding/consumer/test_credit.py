@@ -8,8 +8,15 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.enums import OpenRefusal
-from tests.support import DOMAIN, TIMEOUT_S, BackgroundCall, count_requests, node_with, wait
-from tests.support.both_apis import both_apis
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    BackgroundCall,
+    connect,
+    count_requests,
+    node_with,
+    wait,
+)
 from tests.support.endpoints import (
     GRAPH,
     consumer,
@@ -85,11 +92,11 @@ def test_run_continues_before_confirmations_and_returns_after_them(node, session
 
 
 @pytest.mark.rule("EC-4")
-@both_apis
-async def test_refused_ack_is_logged_while_run_waits(node, api, caplog):
+@pytest.mark.usefixtures("each_api")
+def test_refused_ack_is_logged_while_run_waits(node, caplog):
     override_reply(node, SETTLE, "StaleReference")
 
-    async def handle(delivery):
+    def handle(delivery):
         pass
 
     def stop_at_warning(record):
@@ -99,12 +106,12 @@ async def test_refused_ack_is_logged_while_run_waits(node, api, caplog):
 
     caplog.handler.addFilter(stop_at_warning)
     try:
-        async with (
-            api.connect(node.uri, domain=DOMAIN) as session,
+        with (
+            connect(node) as session,
             session.open_consumer("single", credit_batches=2) as worker,
         ):
             node.publish("quiet", rows(1))
-            await worker.run(handle)  # Only the warning ends it.
+            worker.run(handle)  # Only the warning ends it.
     finally:
         caplog.handler.removeFilter(stop_at_warning)
 
@@ -181,17 +188,17 @@ def test_default_byte_credit_grows_to_hold_a_batch(node, session):
         ("open_consumer", "out", "OpenEmitterRequest"),
     ],
 )
-@both_apis
-async def test_open_retries_an_unavailable_endpoint(node, api, method, name, kind):
-    async with api.connect(node.uri, domain=DOMAIN) as session:
+@pytest.mark.usefixtures("each_api")
+def test_open_retries_an_unavailable_endpoint(node, method, name, kind):
+    with connect(node) as session:
         open_endpoint = getattr(session, method)
         override_reply(node, kind, "EndpointUnavailable", count=3)
         with pytest.raises(nervix_ffi.RejectedError):
-            await open_endpoint(name, retry=False)
+            open_endpoint(name, retry=False)
         assert count_requests(node, kind) == 1
-        async with open_endpoint(name):
+        with open_endpoint(name):
             assert count_requests(node, kind) == 4
         override_reply(node, kind, "EndpointUnavailable", count=1000)
         with pytest.raises(nervix_ffi.RejectedError) as caught:
-            await open_endpoint(name, "id U64, note STRING OPTIONAL", timeout=1)
+            open_endpoint(name, "id U64, note STRING OPTIONAL", timeout=1)
         assert caught.value.refusal is OpenRefusal.ENDPOINT_UNAVAILABLE

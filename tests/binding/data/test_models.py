@@ -18,15 +18,14 @@ import polars as pl
 import pyarrow as pa
 import pydantic
 import pytest
-from nervix_ffi._data.row_encoder import RowEncoder
 
+import nervix_ffi
 from nervix_ffi import REDACTED, Batch, DataError, Duration, InvalidArgumentError, Schema, Timestamp
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._data.values import Redacted
 from nervix_ffi.errors import TypeMismatchError
 from nervix_ffi.testing import LoopbackNode
 from tests.features.load.support import read
-from tests.support.both_apis import both_apis
 
 
 class Size(Enum):
@@ -59,8 +58,8 @@ def test_models_round_trip(model: Any) -> None:
     schema = Schema(model)
     assert schema == Schema(", ".join(f"{name} {kind}" for name, (_, _, kind) in FIELDS.items()))
     row = model(**{name: value for name, (_, value, _) in FIELDS.items()})
-    batch, encoder = Batch.from_data(schema, [row]), RowEncoder(batch_schema(schema))
-    assert batch.rows(model) == encoder.batch([encoder.encode(row)[0]]).rows(model) == [row]
+    batch = Batch.from_data(schema, [row])
+    assert batch.rows(model) == [row]
     assert read([row], schema) == read(iter([row]), schema) == batch.rows()
     with pytest.raises(TypeError):
         Batch.from_data(schema, row)
@@ -108,8 +107,8 @@ def test_validation_errors_hide_the_value(hint: Any) -> None:
 
 
 @pytest.mark.rule("R-4")
-@both_apis
-async def test_subscriptions_yield_models(api: Any) -> None:
+@pytest.mark.usefixtures("each_api")
+def test_subscriptions_yield_models() -> None:
     class Payment(pydantic.BaseModel):
         at: datetime
         card: str | Redacted
@@ -117,16 +116,15 @@ async def test_subscriptions_yield_models(api: Any) -> None:
     graph = f"""CREATE UNPACED DOMAIN d; USE d; {Schema(Payment).create_statement("payment")}
         CREATE RELAY payments SCHEMA payment UNBRANCHED; START;"""
     expected = Payment(at=datetime.fromtimestamp(0, timezone.utc), card=REDACTED)
-    with LoopbackNode(load=graph) as node:
-        async with api.connect(node.uri, domain="d") as session:
-            payments = await session.subscribe("payments")
-            with pytest.raises(TypeMismatchError) as caught:
-                payments.rows(make_dataclass("Plain", [("card", str | None)]))
-            assert caught.value.field == "card"
-            node.publish("payments", [{"at": Timestamp(0), "card": "1"}] * 3)
-            assert await anext(payments.rows(Payment)) == expected
-            assert await anext(payments.rows()) == {"at": 0, "card": REDACTED}
-            assert (await payments.next(timeout=30)).rows(Payment) == [expected]
+    with LoopbackNode(load=graph) as node, nervix_ffi.connect(node.uri, domain="d") as session:
+        payments = session.subscribe("payments")
+        with pytest.raises(TypeMismatchError) as caught:
+            payments.rows(make_dataclass("Plain", [("card", str | None)]))
+        assert caught.value.field == "card"
+        node.publish("payments", [{"at": Timestamp(0), "card": "1"}] * 3)
+        assert next(payments.rows(Payment)) == expected
+        assert next(payments.rows()) == {"at": 0, "card": REDACTED}
+        assert payments.next(timeout=30).rows(Payment) == [expected]
 
 
 def test_schemas_of_tables() -> None:
@@ -189,19 +187,13 @@ VALUES += [
 def test_fast_paths_agree_with_the_conversion_table(kind: str) -> None:
     for shape, values in ((kind, VALUES), (f"ARRAY<{kind}, 1> OPTIONAL", [None, *zip(VALUES)])):
         schema = batch_schema(f"n {shape}")
-        encoder = RowEncoder(schema)
         for value in values:
-            table = packed = single = None
+            table = packed = None
             with suppress(DataError):
                 table = Batch.from_data(schema, [{"n ": value}]).rows()  # Only the core matches it.
             with suppress(DataError):
                 packed = Batch.from_data(schema, [{"n": value}]).rows()
-            with suppress(DataError):
-                encoded, size = encoder.encode({"n": value})
-                batch = encoder.batch([encoded] * 100)
-                assert len(batch.ipc) <= encoder.overhead + 100 * size
-                single = batch.rows()[:1]
-            assert repr(table) == repr(packed) == repr(single)
+            assert repr(table) == repr(packed)
 
 
 def test_conversions_keep_reference_counts() -> None:

@@ -7,14 +7,13 @@ import logging
 import threading
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 import pytest
 
 import nervix_ffi
+from nervix_ffi import aio
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, count_requests, node_with
-from tests.support.both_apis import both_apis
+from tests.support import DOMAIN, TIMEOUT_S, connect, count_requests, node_with
 from tests.support.endpoints import FIELDS, GRAPH, consumer, producer, rows
 
 node = node_with(GRAPH)
@@ -23,9 +22,8 @@ REQUESTS = {"subscribe": "SubscribeRequest", "attach_clock": "AttachDomainClockR
 
 
 @pytest.mark.parametrize("kind", ["subscribe", "attach_clock"])
-@both_apis
-async def test_immediate_retry_keeps_its_resource(api: Any, node: LoopbackNode, kind: str) -> None:
-    async with api.connect(node.uri, domain=DOMAIN) as session:
+def test_immediate_retry_keeps_its_resource(node: LoopbackNode, kind: str) -> None:
+    with connect(node) as session:
         call = (
             partial(session.subscribe, "quiet", name="mine")
             if kind == "subscribe"
@@ -34,23 +32,45 @@ async def test_immediate_retry_keeps_its_resource(api: Any, node: LoopbackNode, 
         for millis in (0, 1, 2, 5, 50):
             node.control("delay", kind=REQUESTS[kind], millis=millis + 1)
             with suppress(nervix_ffi.DeadlineError):
-                await (await call(timeout=0.002)).close()
-            async with call(timeout=TIMEOUT_S):
-                await session.domains()
+                call(timeout=0.002).close()
+            with call(timeout=TIMEOUT_S):
+                session.domains()
                 assert node.counts()["subscriptions"] + node.counts()["clocks"] == 1
 
 
-@both_apis
-async def test_debug_log_shows_commands_but_no_batches(
-    api: Any, node: LoopbackNode, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("kind", ["subscribe", "attach_clock"])
+def test_retry_in_the_same_task_step_keeps_its_resource(node: LoopbackNode, kind: str) -> None:
+    """``each_api`` would let the loop finish the cleanup before the retry."""
+
+    async def main() -> None:
+        async with aio.connect(node.uri, domain=DOMAIN) as session:
+            call = (
+                partial(session.subscribe, "quiet", name="mine")
+                if kind == "subscribe"
+                else session.attach_clock
+            )
+            for millis in (0, 1, 2, 5, 50):
+                node.control("delay", kind=REQUESTS[kind], millis=millis + 1)
+                with suppress(nervix_ffi.DeadlineError):
+                    await (await call(timeout=0.002)).close()
+                async with call(timeout=TIMEOUT_S):
+                    await session.domains()
+                    assert node.counts()["subscriptions"] + node.counts()["clocks"] == 1
+
+    asyncio.run(main())
+
+
+@pytest.mark.usefixtures("each_api")
+def test_debug_log_shows_commands_but_no_batches(
+    node: LoopbackNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG, "nervix_ffi")
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+    with (
+        connect(node) as session,
         session.open_producer("quick", FIELDS) as producer,
     ):
-        outcome = await session.execute("CREATE USER ada WITH PASSWORD $1;", ["xyzzy"], check=False)
-        await producer.send(rows(1))
+        outcome = session.execute("CREATE USER ada WITH PASSWORD $1;", ["xyzzy"], check=False)
+        producer.send(rows(1))
     assert outcome.reference in caplog.text
     assert "quick" not in caplog.text, "a handler that ships logs would feed on its own batches"
     assert "xyzzy" not in caplog.text

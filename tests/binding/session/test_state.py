@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
+import pytest
+
 from nervix_ffi.testing import LoopbackNode
-from tests.support.both_apis import both_apis
+from tests.support import connect
 
 GRAPH = """
 CREATE UNPACED DOMAIN lab; USE lab;
@@ -18,17 +21,18 @@ START;
 DESKS = 1100  # More than one page.
 
 
-@both_apis
-async def test_change_between_pages_discards_earlier_pages(api: Any) -> None:
-    async def execute_then_change(*args: Any, **kwargs: Any) -> Any:
-        del session.execute
-        page = await session.execute(*args, **kwargs)
-        node.publish("prices", [{"desk": desk, "cents": 2} for desk in range(DESKS)])
-        return page
+@pytest.mark.usefixtures("each_api")
+def test_change_between_pages_discards_earlier_pages() -> None:
+    pages = itertools.count(1)
+
+    def change_before_second_page(*args: Any, **kwargs: Any) -> Any:
+        if next(pages) == 2:
+            node.publish("prices", [{"desk": desk, "cents": 2} for desk in range(DESKS)])
+        return type(session).execute(session, *args, **kwargs)
 
     with LoopbackNode(load=GRAPH, protocol="nxel") as node:
         node.publish("prices", [{"desk": desk, "cents": 1} for desk in range(DESKS)])
-        async with api.connect(node.uri, domain="lab") as session:
-            session.execute = execute_then_change
-            state = await session.relay_state("prices")
+        with connect(node) as session:
+            session.execute = change_before_second_page
+            state = session.relay_state("prices")
     assert state["cents"].to_pylist() == [2] * DESKS

@@ -11,10 +11,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
+import nervix_ffi
 from nervix_ffi import DeadlineError, Session, SubscriptionEndedError, aio
 from nervix_ffi.enums import EndReason
 from nervix_ffi.testing import LoopbackNode
@@ -22,76 +23,76 @@ from tests.support import (
     DOMAIN,
     TIMEOUT_S,
     BackgroundCall,
+    connect,
     publish,
     read_ids,
     reading,
     wait,
     wait_for_restore,
 )
-from tests.support.both_apis import both_apis
 
 
 @pytest.mark.parametrize("seed", range(3))
-@both_apis
-async def test_mixed_reads_lose_nothing(api: Any, node: LoopbackNode, seed: int) -> None:
+@pytest.mark.usefixtures("each_api")
+def test_mixed_reads_lose_nothing(node: LoopbackNode, seed: int) -> None:
     chance, total, ids = random.Random(seed), 0, []
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+    with (
+        connect(node) as session,
         session.subscribe("readings") as readings,
     ):
         for size in chance.choices([1, 2, 9], k=40):
             publish(node, *range(total, total + size))
             total += size
         while len(ids) < total:
-            async for row in readings.rows(datetimes=chance.random() < 0.5):
+            for row in readings.rows(datetimes=chance.random() < 0.5):
                 ids.append(row["id"])
                 if len(ids) == total or chance.random() < 0.2:
                     break
             if len(ids) < total and chance.random() < 0.5:
-                ids += (await readings.next(timeout=TIMEOUT_S)).column("id").to_list()
+                ids += readings.next(timeout=TIMEOUT_S).column("id").to_list()
             if len(ids) < total and chance.random() < 0.5:
-                ids += (await readings.to_arrow(1, timeout=TIMEOUT_S))["id"].to_pylist()
+                ids += readings.to_arrow(1, timeout=TIMEOUT_S)["id"].to_pylist()
     assert ids == list(range(total))
 
 
 @pytest.mark.parametrize("method", ["rows", "events", "next", "to_arrow", "to_pandas", "to_polars"])
-@both_apis
-async def test_ended_subscription_raises(api: Any, node: LoopbackNode, method: str) -> None:
+@pytest.mark.usefixtures("each_api")
+def test_ended_subscription_raises(node: LoopbackNode, method: str) -> None:
     sizes = []
 
-    async def read() -> None:
+    def read() -> None:
         if method == "rows":
-            async for _ in readings.rows():
+            for _ in readings.rows():
                 sizes.append(1)
         elif method == "events":
-            async for event in readings:
+            for event in readings:
                 sizes.append(len(event.rows()))
         else:
             for _ in range(2):
-                result = await getattr(readings, method)(timeout=TIMEOUT_S)
+                result = getattr(readings, method)(timeout=TIMEOUT_S)
                 sizes.append(len(result.to_pandas() if method == "next" else result))
 
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+    with (
+        connect(node) as session,
         session.subscribe("readings") as readings,
     ):
         publish(node, 1, 2)
-        await session.execute("DROP RELAY readings;")
+        session.execute("DROP RELAY readings;")
         for _ in range(2):
             with pytest.raises(SubscriptionEndedError) as raised:
-                await read()
+                read()
             assert raised.value.reason is EndReason.RELAY_REMOVED
     assert sum(sizes) == 2
 
 
-@both_apis
-async def test_gap_is_an_empty_table(api: Any, node: LoopbackNode) -> None:
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_gap_is_an_empty_table(node: LoopbackNode) -> None:
+    with (
+        connect(node) as session,
         session.subscribe("readings") as readings,
     ):
         node.control("cut")
-        gap = await readings.next(timeout=TIMEOUT_S)
+        gap = readings.next(timeout=TIMEOUT_S)
         assert gap.is_lower_bound
         assert gap.to_pandas().shape == (0, 3)
 
@@ -129,28 +130,28 @@ def test_async_iterators_survive_timeout(node: LoopbackNode) -> None:
     asyncio.run(main())
 
 
-@both_apis
-async def test_late_records_carry_event_time(
-    api: Any, node: LoopbackNode, caplog: pytest.LogCaptureFixture
+@pytest.mark.usefixtures("each_api")
+def test_late_records_carry_event_time(
+    node: LoopbackNode, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with api.connect(node.uri, domain=DOMAIN) as session:
-        readings = await session.subscribe("readings")
+    with connect(node) as session:
+        readings = session.subscribe("readings")
         node.control("cut")
         wait_for_restore(node)
         after_outage = time.time()
     assert caplog.records[0].levelno == logging.WARNING
     assert caplog.records[0].created <= after_outage
     assert session.stats()["connections_lost"] == 1
-    await readings.close()
+    readings.close()
 
 
-@both_apis
-async def test_next_notice(api: Any, node: LoopbackNode) -> None:
-    async with api.connect(node.uri) as session:
+@pytest.mark.usefixtures("each_api")
+def test_next_notice(node: LoopbackNode) -> None:
+    with nervix_ffi.connect(node.uri) as session:
         with pytest.raises(DeadlineError):
-            await session.next_notice(timeout=0)
+            session.next_notice(timeout=0)
         node.control("notice", level="Warning", message="disk is full")
-        assert (await session.next_notice(timeout=TIMEOUT_S)).message == "disk is full"
+        assert session.next_notice(timeout=TIMEOUT_S).message == "disk is full"
 
 
 def test_waiting_reader_gets_rows_that_another_left(node: LoopbackNode, session: Session) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import pickle
-import time
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any
@@ -93,7 +92,7 @@ def test_timestamp_needs_a_zone() -> None:
 
 
 @pytest.mark.parametrize("kind", ["DATETIME", "DURATION", "VEC<DATETIME>"])
-@pytest.mark.parametrize("number", [int(time.time()), 1.0, np.int64(1), Decimal(1), "1"])
+@pytest.mark.parametrize("number", [1_800_000_000, 1.0, np.int64(1), Decimal(1), "1"])
 def test_bare_number_is_refused(kind: str, number: object) -> None:
     rows = [{"n": [number] if kind.startswith("VEC") else number}]
     with pytest.raises(DataError, match="unit"):

@@ -21,8 +21,7 @@ import nervix_ffi
 from nervix_ffi import aio, errors
 from nervix_ffi.enums import EndpointState, SubmissionResult
 from nervix_ffi.records import WriterStats
-from tests.support import DOMAIN, TIMEOUT_S, count_requests, eventually, node_with, wait
-from tests.support.both_apis import both_apis
+from tests.support import DOMAIN, TIMEOUT_S, connect, count_requests, eventually, node_with, wait
 from tests.support.endpoints import (
     GRAPH,
     count_forbidden_resends,
@@ -30,6 +29,7 @@ from tests.support.endpoints import (
     ids,
     override_reply,
     rows,
+    set_exit_flush,
 )
 from tests.support.programs import program, run_python
 
@@ -43,51 +43,51 @@ def states(failures):
     return [(row["id"], batch.outcome.result) for batch in failures for row in batch.rows]
 
 
-@both_apis
-async def test_batch_is_sent_when_full_or_after_linger(node, api):
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_batch_is_sent_when_full_or_after_linger(node):
+    with (
+        connect(node) as session,
         session.open_producer("quick") as producer,
         session.subscribe("quiet") as arrived,
     ):
-        await producer.writer().write({"id": 0})
-        assert (await arrived.to_arrow(1, timeout=TIMEOUT_S))["id"].to_pylist() == [0]
+        producer.writer().write({"id": 0})
+        assert arrived.to_arrow(1, timeout=TIMEOUT_S)["id"].to_pylist() == [0]
         writer = producer.writer(linger=NEVER, batch_rows=3)
-        receipts = [await writer.write(row) for row in rows(1, 2, 3, 4)]
-        assert (await arrived.to_arrow(3, timeout=TIMEOUT_S)).to_pylist() == rows(1, 2, 3)
-        assert (await receipts[0].result(timeout=TIMEOUT_S)).completed
+        receipts = [writer.write(row) for row in rows(1, 2, 3, 4)]
+        assert arrived.to_arrow(3, timeout=TIMEOUT_S).to_pylist() == rows(1, 2, 3)
+        assert (receipts[0].result(timeout=TIMEOUT_S)).completed
         assert receipts[3].outcome is None
-        await producer.flush(timeout=TIMEOUT_S)
+        producer.flush(timeout=TIMEOUT_S)
         assert receipts[3].outcome.completed
-        await writer.write({"id": 5})
+        writer.write({"id": 5})
     assert writer.stats() == WriterStats(completed=5)
     with pytest.raises(errors.ClosedError):
-        await writer.write({"id": 6})
+        writer.write({"id": 6})
 
 
-@both_apis
-async def test_bad_or_changed_row_affects_no_other(node, api):
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_bad_or_changed_row_affects_no_other(node):
+    with (
+        connect(node) as session,
         session.open_producer("quick", credit_bytes=4096) as producer,
         session.subscribe("quiet") as arrived,
     ):
         bad = [{}, {"id": -1}, {"id": "1"}, {"id": 1, "other": 1}]
         bad += [{"id": 1, "note": note} for note in ("\ud800", "x" * 4096)]
         good = [{"id": number, "note": "é" * 300 * number} for number in range(len(bad))]
-        async with producer.writer(linger=NEVER, ordered=True) as writer:
+        with producer.writer(linger=NEVER, ordered=True) as writer:
             for good_row, bad_row in zip(good, bad):
-                await writer.write(row := dict(good_row))
+                writer.write(row := dict(good_row))
                 row.clear()
                 with pytest.raises(errors.DataError):
-                    await writer.write(bad_row)
-        assert (await arrived.to_arrow(len(good), timeout=TIMEOUT_S)).to_pylist() == good
+                    writer.write(bad_row)
+        assert arrived.to_arrow(len(good), timeout=TIMEOUT_S).to_pylist() == good
 
 
-@both_apis
-async def test_backpressure_and_close_that_times_out(node, api):
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_backpressure_and_close_that_times_out(node):
+    with (
+        connect(node) as session,
         session.open_producer("gated") as producer,
         session.open_consumer("out") as consumer,
     ):
@@ -96,93 +96,92 @@ async def test_backpressure_and_close_that_times_out(node, api):
             batch_rows=1, buffer_batches=1, ordered=True, on_failure=failures.append
         )
         for row in rows(0, 1):
-            await writer.write(row, timeout=TIMEOUT_S)
+            writer.write(row, timeout=TIMEOUT_S)
         with pytest.raises(errors.DeadlineError):
-            await writer.write({"id": 99}, timeout=0.05)
-        await (await consumer.next(timeout=TIMEOUT_S)).ack()
-        await writer.write({"id": 2}, timeout=TIMEOUT_S)
-        async with await consumer.next(timeout=TIMEOUT_S) as delivery:
+            writer.write({"id": 99}, timeout=0.05)
+        consumer.next(timeout=TIMEOUT_S).ack()
+        writer.write({"id": 2}, timeout=TIMEOUT_S)
+        with consumer.next(timeout=TIMEOUT_S) as delivery:
             assert ids(delivery) == [1]
             with pytest.raises(errors.DeadlineError):
-                await writer.close(timeout=0)
+                writer.close(timeout=0)
     unknown, not_admitted = SubmissionResult.OUTCOME_UNKNOWN, SubmissionResult.NOT_ADMITTED
     assert states(failures) == [(1, unknown), (2, not_admitted)]
     assert writer.stats() == WriterStats(completed=1, unknown=1, not_admitted=1)
 
 
-@both_apis
-async def test_slow_batch_does_not_delay_later_receipts(node, api):
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_slow_batch_does_not_delay_later_receipts(node):
+    with (
+        connect(node) as session,
         session.open_producer("quick") as producer,
     ):
         node.control("delay", kind=SUBMIT, count=1)
         writer = producer.writer(batch_rows=1)
-        slow, fast = [await writer.write(row) for row in rows(0, 1)]
-        await fast.result(timeout=TIMEOUT_S)
+        slow, fast = [writer.write(row) for row in rows(0, 1)]
+        fast.result(timeout=TIMEOUT_S)
         with pytest.raises(errors.DeadlineError):
-            await slow.result(timeout=0)
+            slow.result(timeout=0)
         node.control("release")
 
 
-@both_apis
-async def test_unhandled_failures_raise_once(node, api):
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_unhandled_failures_raise_once(node):
+    with (
+        connect(node) as session,
         session.open_producer("quick") as producer,
     ):
 
-        async def wait_for_itself(_):
-            await writer.flush()
+        def wait_for_itself(_):
+            return writer.flush()  # Under asyncio, the writer awaits the result.
 
         for number, callback in enumerate([None, lambda _: 1 / 0, wait_for_itself]):
             writer = producer.writer(on_failure=callback)
             override_reply(node, SUBMIT, "OwnerLost")
-            receipt = await writer.write(*rows(number))
+            receipt = writer.write(*rows(number))
             with pytest.raises(errors.OutcomeUnknown):
-                await receipt.result(timeout=TIMEOUT_S)
+                receipt.result(timeout=TIMEOUT_S)
             with pytest.raises(errors.OutcomeUnknown) as caught:
-                await (producer if callback else writer).flush(timeout=TIMEOUT_S)
+                (producer if callback else writer).flush(timeout=TIMEOUT_S)
             assert [batch.rows for batch in caught.value.failed_rows] == [rows(number)]
-            await writer.close()
+            writer.close()
     assert count_forbidden_resends(node) == 0
 
 
-@both_apis
-async def test_callback_can_write_to_a_full_buffer(node, api):
-    async def retry(failure):
-        await writer.write({"id": failure.rows[0]["id"] + 100})
+@pytest.mark.usefixtures("each_api")
+def test_callback_can_write_to_a_full_buffer(node):
+    def retry(failure):
+        return writer.write({"id": failure.rows[0]["id"] + 100})
 
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+    with (
+        connect(node) as session,
         session.open_producer("quick") as producer,
     ):
         writer = producer.writer(batch_rows=1, buffer_batches=1, ordered=True, on_failure=retry)
         override_reply(node, SUBMIT, "Draining")
         for row in rows(0, 1, 2):
-            await writer.write(row, timeout=TIMEOUT_S)
+            writer.write(row, timeout=TIMEOUT_S)
     assert writer.stats() == WriterStats(completed=3, not_admitted=1)
 
 
-@both_apis
-async def test_block_that_raises_flushes_and_warns(node, api, caplog, monkeypatch):
-    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
-    async with api.connect(node.uri, domain=DOMAIN) as session:
+@pytest.mark.usefixtures("each_api")
+def test_block_that_raises_flushes_and_warns(node, caplog, monkeypatch):
+    set_exit_flush(monkeypatch, TIMEOUT_S)
+    with connect(node) as session:
         override_reply(node, SUBMIT, "Draining")
-        with pytest.raises(KeyError):  # noqa: PT012
-            async with session.open_producer("quick") as producer:
-                writer = producer.writer(linger=NEVER, batch_rows=2)
-                for row in rows(0, 1, 2):
-                    await writer.write(row)
-                raise KeyError
+        with pytest.raises(KeyError), session.open_producer("quick") as producer:  # noqa: PT012
+            writer = producer.writer(linger=NEVER, batch_rows=2)
+            for row in rows(0, 1, 2):
+                writer.write(row)
+            raise KeyError
     (record,) = [record for record in caplog.records if hasattr(record, "completed")]
     assert (record.completed, record.not_admitted) == (1, 2)
 
 
-@both_apis
-async def test_stopped_domain_ends_the_writer(node, api):
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_stopped_domain_ends_the_writer(node):
+    with (
+        connect(node) as session,
         session.open_producer("quick") as producer,
     ):
         failures = []
@@ -190,9 +189,9 @@ async def test_stopped_domain_ends_the_writer(node, api):
         execute(node, "STOP;")
         with pytest.raises(errors.ReopenRequiredError) as caught:  # noqa: PT012
             for number in range(1000):
-                await (await writer.write({"id": number})).result(check=False, timeout=TIMEOUT_S)
+                writer.write({"id": number}).result(check=False, timeout=TIMEOUT_S)
         assert caught.value.reason is not None
-        await writer.close()
+        writer.close()
         assert states(failures) == [(n, SubmissionResult.NOT_ADMITTED) for n in range(number)]
 
 
@@ -299,17 +298,17 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
             assert own == sorted(own)
 
 
-@both_apis
-async def test_producer_raises_the_failures_of_all_writers_together(node, api):
-    async with api.connect(node.uri, domain=DOMAIN) as session:
-        producer = await session.open_producer("quick")
+@pytest.mark.usefixtures("each_api")
+def test_producer_raises_the_failures_of_all_writers_together(node):
+    with connect(node) as session:
+        producer = session.open_producer("quick")
         for row in rows(1, 2):
             override_reply(node, SUBMIT, "Draining")
-            await (await producer.writer().write(row)).result(check=False)
+            producer.writer().write(row).result(check=False)
         override_reply(node, SUBMIT, "Draining")
-        await producer.submit(rows(3))
+        producer.submit(rows(3))
         with pytest.raises(errors.BatchFailed) as raised:
-            await producer.close()
+            producer.close()
         assert dict(states(raised.value.failed_rows)).keys() == {1, 2}
         assert len(raised.value.submissions) == 1
 
@@ -500,20 +499,20 @@ def test_callback_and_log_handler_can_write_and_deliver_nothing(node, session):
     assert writer.stats() == WriterStats(completed=5, unknown=2)
 
 
-@both_apis
-async def test_rows_wait_for_start_with_reopen(node, api):
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
+@pytest.mark.usefixtures("each_api")
+def test_rows_wait_for_start_with_reopen(node):
+    with (
+        connect(node) as session,
         session.open_producer("quick", reopen=True) as producer,
         producer.writer() as writer,
     ):
         execute(node, "STOP;")
         eventually(lambda: producer.state == EndpointState.REOPEN_REQUIRED)
-        receipt = await writer.write({"id": 1})
+        receipt = writer.write({"id": 1})
         wait(node, frames={"in": {"OpenIngestorRequest": 2}})
         execute(node, "START;")
-        assert (await receipt.result(timeout=TIMEOUT_S)).completed
-        assert (await producer.send(rows(2), timeout=TIMEOUT_S)).completed
+        assert receipt.result(timeout=TIMEOUT_S).completed
+        assert producer.send(rows(2), timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.parametrize("handler", ["raises", "writes"])

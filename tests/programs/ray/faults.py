@@ -21,7 +21,7 @@ import nervix_ffi
 from nervix_ffi import RowCounts
 from nervix_ffi.ray import WriteIncomplete, _sink, _write, write
 from tests.programs.ray.support import Shop, is_first, make_sales, read_saved
-from tests.support import BackgroundCall
+from tests.support import BackgroundCall, eventually
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # Ray's own.
 
@@ -114,10 +114,7 @@ class Run:
 
 
 def wait_for_file(path: Path) -> None:
-    deadline = time.monotonic() + 200
-    while not path.exists():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    eventually(path.exists, timeout=200)
 
 
 @pytest.fixture

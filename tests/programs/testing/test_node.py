@@ -27,6 +27,7 @@ from nervix_ffi import (
 )
 from nervix_ffi.enums import Origin, Part
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackError, LoopbackNode
+from tests.support import eventually
 from tests.support.programs import program, run_python, start_python
 
 GRAPH = """
@@ -315,10 +316,7 @@ def test_node_exits_and_cleans_up_with_parent(tmp_path: Path) -> None:
         assert parent.stdout is not None
         pid = int(parent.stdout.readline())
         parent.send_signal(signal.SIGKILL)
-    deadline = time.monotonic() + 20
-    while _is_running(pid):
-        assert time.monotonic() < deadline, "the node outlived its parent"
-        time.sleep(0.005)
+    eventually(lambda: not _is_running(pid))
     assert list(tmp_path.iterdir()) == []
 
 

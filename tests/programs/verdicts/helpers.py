@@ -2,34 +2,23 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
-
 import pytest
 
 import nervix_ffi
 from nervix_ffi.enums import Admission
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import Write, WriteRejected
-from tests.support import DOMAIN, TIMEOUT_S
+from tests.support import DOMAIN, TIMEOUT_S, eventually
 from tests.support.endpoints import FIELDS, execute
 
 #: The fields after `change_schema`.
 OTHER_FIELDS = f"{FIELDS}, more BOOL OPTIONAL"
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    """Poll until the condition is true."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
-        time.sleep(0.001)
-
-
 def suspend(node: LoopbackNode, producer: nervix_ffi.Producer) -> None:
     """Suspend the ingestor, and wait until the producer notices."""
     node.control("suspend", domain=DOMAIN, ingestor=producer.name)
-    wait_until(lambda: producer.admission is Admission.SUSPENDED)
+    eventually(lambda: producer.admission is Admission.SUSPENDED)
 
 
 def resume(node: LoopbackNode, producer: nervix_ffi.Producer) -> None:

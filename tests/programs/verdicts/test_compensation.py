@@ -10,8 +10,8 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined
-from tests.programs.verdicts.helpers import rejection, wait_until
-from tests.support import TIMEOUT_S
+from tests.programs.verdicts.helpers import rejection
+from tests.support import TIMEOUT_S, eventually
 from tests.support.endpoints import override_reply, rows
 
 
@@ -77,7 +77,7 @@ def test_failed_handler_is_not_retried(
     journal.add_compensation("hold", fail)
     override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
     write = journal.submit(quick, rows(1), kind="hold")
-    wait_until(journal.unfinished)
+    eventually(journal.unfinished)
     assert "the bank is closed" in caplog.text
     assert [entry.batch_id for entry in journal.unfinished()] == calls == [write.batch_id]
     journal.mark_compensated(write)

@@ -11,8 +11,8 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
-from tests.programs.verdicts.helpers import resume, suspend, wait_until
-from tests.support import TIMEOUT_S, connect, expect_line, finish
+from tests.programs.verdicts.helpers import resume, suspend
+from tests.support import TIMEOUT_S, connect, eventually, expect_line, finish
 from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
 from tests.support.programs import program, run_python, start_python
 
@@ -58,7 +58,7 @@ def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> 
             )  # type: ignore[misc]
             journal.resume(producer(session))
             journal.resume(session)
-            wait_until(
+            eventually(
                 lambda journal=journal: not journal._file.records("state IN ('waiting', 'sent')")
             )  # type: ignore[misc]
         settled = read_records(path)

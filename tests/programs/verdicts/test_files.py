@@ -13,8 +13,8 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined, _store
-from tests.programs.verdicts.helpers import rejection, resume, suspend, wait_until
-from tests.support import TIMEOUT_S, full_disk, wait
+from tests.programs.verdicts.helpers import rejection, resume, suspend
+from tests.support import TIMEOUT_S, eventually, full_disk, wait
 from tests.support.endpoints import override_reply, rows
 from tests.support.programs import run_python
 
@@ -45,7 +45,7 @@ def test_outcome_is_saved_after_disk_recovers(
     wait(node, held=1)
     with full_disk(after=1), caplog.at_level(logging.ERROR):
         node.control("release")
-        wait_until(lambda: "JournalError" in caplog.text)
+        eventually(lambda: "JournalError" in caplog.text)
     write.wait(timeout=TIMEOUT_S)
 
 
@@ -120,7 +120,7 @@ def test_no_full_table_scans(
     waiting = journal.submit(quick, rows(2))
     resume(node, quick)
     waiting.wait(timeout=TIMEOUT_S)
-    wait_until(
+    eventually(
         lambda: not journal.pending() and not journal.undetermined() and not journal.unfinished()
     )
     journal._file._db.set_trace_callback(None)

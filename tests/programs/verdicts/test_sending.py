@@ -20,8 +20,8 @@ from nervix_ffi import aio
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
-from tests.programs.verdicts.helpers import rejection, resume, suspend, wait_until
-from tests.support import DOMAIN, TIMEOUT_S, connect, wait
+from tests.programs.verdicts.helpers import rejection, resume, suspend
+from tests.support import DOMAIN, TIMEOUT_S, connect, eventually, wait
 from tests.support.endpoints import GRAPH, override_reply, producer, rows
 
 
@@ -54,7 +54,7 @@ def test_reopening_producer_survives_a_restart(
 ) -> None:
     producer = session.open_producer("quick", reopen=True)
     session.execute("STOP;")
-    wait_until(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
+    eventually(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
     write = journal.submit(producer, rows(1))
     session.execute("START;")
     write.wait(timeout=TIMEOUT_S)
@@ -98,7 +98,7 @@ def test_stopped_domain_delays_no_other(
     ]
     for each in producers:
         session.execute("STOP;", domain=each.domain)
-    wait_until(lambda: all(each.state is not EndpointState.ACTIVE for each in producers))
+    eventually(lambda: all(each.state is not EndpointState.ACTIVE for each in producers))
     first, second = (journal.submit(each, rows(1)) for each in producers)
     session.execute("START;", domain="other")
     second.wait(timeout=TIMEOUT_S / 2)
@@ -142,7 +142,7 @@ def test_interrupt_at_any_call_leaves_no_write_behind(
         finally:
             sys.setprofile(None)
     assert point > 20
-    wait_until(lambda: not journal.pending())
+    eventually(lambda: not journal.pending())
     states = [record.state for record in journal._file.records("TRUE")]
     assert states == ["accepted"] * node.counts()["batches"]["received"]
 
@@ -192,7 +192,7 @@ def test_handler_returning_a_coroutine_is_unfinished(
 ) -> None:
     journal.add_compensation("", lambda _: asyncio.sleep(0))
     journal.execute(session, "DROP RELAY missing;")
-    wait_until(journal.unfinished)
+    eventually(journal.unfinished)
 
 
 def test_undetermined_write_is_logged_once(
@@ -236,7 +236,7 @@ def test_forked_child_does_not_keep_its_parent_alive(journal: WriteJournal, path
     try:
         assert journal._file._is_alive(parent._file.process)
         parent._file._detach()  # What the kernel does when the process is killed.
-        wait_until(lambda: not journal._file._is_alive(parent._file.process))
+        eventually(lambda: not journal._file._is_alive(parent._file.process))
     finally:
         os.close(writer)
         os.close(reader)

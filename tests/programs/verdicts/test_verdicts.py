@@ -27,9 +27,8 @@ from tests.programs.verdicts.helpers import (
     rejection,
     resume,
     suspend,
-    wait_until,
 )
-from tests.support import DOMAIN, TIMEOUT_S, connect, count_executions, finish, wait
+from tests.support import DOMAIN, TIMEOUT_S, connect, count_executions, eventually, finish, wait
 from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
 from tests.support.programs import program, start_python
 
@@ -125,7 +124,7 @@ def test_disconnect_defers_rejection(
     journal.on_rejected(rejected.put)
     node.control("accept", mode="refuse")
     node.control("cut")
-    wait_until(lambda: quick.state is not EndpointState.ACTIVE)
+    eventually(lambda: quick.state is not EndpointState.ACTIVE)
     write = journal.submit(quick, rows(1))
     with pytest.raises(nervix_ffi.DeadlineError, match=rf"{write.batch_id}.*lab\.quick"):
         write.wait(timeout=0)
@@ -185,7 +184,7 @@ def test_invalid_write_is_not_recorded(
         with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"session\.execute"):
             journal.execute(session, special)
     change_schema(node)
-    wait_until(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
+    eventually(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
     with pytest.raises(nervix_ffi.ReopenRequiredError):
         journal.submit(quick, rows(1))
     quick.close()
@@ -272,7 +271,7 @@ def test_expired_reference_is_undetermined(
     node.control("accept", mode="refuse")
     node.control("cut")
     write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0)
-    wait_until(lambda: write.record.attempts)
+    eventually(lambda: write.record.attempts)
     later = time.time() + 901
     monkeypatch.setattr(time, "time", lambda: later)
     with pytest.raises(WriteUndetermined, match="15 min") as caught:
@@ -338,7 +337,7 @@ def test_connection_state_and_pending_reason(
     assert write.pending_reason is None
     node.control("accept", mode="refuse")
     node.control("cut")
-    wait_until(lambda: journal.connection == "unreachable")
+    eventually(lambda: journal.connection == "unreachable")
     assert "unreachable" in str(journal.submit(quick, rows(2)).pending_reason)
     # The server is healthy but refuses this connection.
     journal.health_url = f"{node._control.geturl()}/health"

@@ -1,7 +1,8 @@
 """Run one test on both the blocking and the asyncio API.
 
-Mark a blocking test or module with ``pytest.mark.usefixtures("each_api")``. Decorate an async test
-with ``both_apis`` if it needs async callbacks or generators.
+Mark a blocking test or module with ``pytest.mark.usefixtures("each_api")``. Under asyncio, a
+callback runs on the loop, where the methods return coroutines. Only the handler of ``Consumer.run``
+gets a thread. Test anything else that is specific to asyncio with a plain ``asyncio.run``.
 """
 
 from __future__ import annotations
@@ -23,25 +24,6 @@ from nervix_ffi._native.row_iterator import AsyncRowIterator
 from nervix_ffi.aio._stream import CallIterator
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S
-
-
-def both_apis(test: Callable[..., Any]) -> Callable[..., None]:
-    """Run an async test with ``api=aio``, and without async and await with ``api=nervix_ffi``."""
-    lines, first = inspect.getsourcelines(test)
-    decorators, body = "".join(lines).split("async ", 1)
-    padding = "\n" * (first - 1 + decorators.count("\n"))  # Keeps the line numbers.
-    source, scope = padding + re.sub(r"\b(async |await |a(?=next\())", "", body), {}
-    exec(compile(source, inspect.getfile(test), "exec"), test.__globals__, scope)
-
-    @pytest.mark.parametrize("api", [nervix_ffi, aio], ids=["blocking", "asyncio"])
-    @wraps(test)
-    def run(**fixtures: Any) -> None:
-        if fixtures["api"] is aio:
-            asyncio.run(test(**fixtures))
-        else:
-            scope[test.__name__](**fixtures)
-
-    return run
 
 
 class AsyncioDriver:
