@@ -22,7 +22,7 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi._native.row_iterator import AsyncRowIterator
 from nervix_ffi.aio._stream import CallIterator
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import _node
 from tests.support import TIMEOUT_S
 
 
@@ -45,7 +45,7 @@ class AsyncioDriver:
             return run(consumer, partial(asyncio.to_thread, handler), **options)
 
         patch.setattr(aio.Consumer, "run", run_in_thread)
-        for module in (nervix_ffi, inspect.getmodule(LoopbackNode)):
+        for module in (nervix_ffi, _node):
             patch.setattr(module, "connect", self._blocking(aio.connect))
         self._patch_class(patch, CallIterator)
         self._patch_class(patch, AsyncRowIterator)
