@@ -37,7 +37,8 @@ def require(program: str, description: str) -> str:
 
 def build_core(cargo: str) -> list[Path]:
     """Build the library and the node, and return their paths."""
-    library, node = ["-p", "nervix-client-ffi"], ["-p", "nervix-loopback"]
+    library = ["-p", "nervix-client-ffi"]
+    node = ["-p", "nervix-loopback"]
     if CARGO_PROFILE == "dist":
         # Cargo skips link-time optimisation for a library that is also built as an rlib.
         files = run_cargo(cargo, "rustc", *library, "--crate-type=cdylib")

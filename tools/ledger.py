@@ -174,7 +174,8 @@ def problems(rules: list[Rule], tests: dict[str, list[str]]) -> list[str]:
 
 def main() -> int:
     """Write the page and report problems."""
-    rules, tests = load_rules(), collect()
+    rules = load_rules()
+    tests = collect()
     PAGE.write_text(page(rules, tests), encoding="utf-8")
     wrong = problems(rules, tests)
     for line in wrong:

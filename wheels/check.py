@@ -147,11 +147,13 @@ def run_natively(wheel: Path, folder: Path) -> None:
 
 
 def run_under_qemu(wheel: Path, folder: Path) -> None:
-    site, qemu = folder / "site", ["qemu-aarch64", "-L", "/usr/aarch64-linux-gnu"]
+    site = folder / "site"
+    qemu = ["qemu-aarch64", "-L", "/usr/aarch64-linux-gnu"]
     platform = ["--python-platform=aarch64-manylinux_2_28", "--python-version=3.12"]
     install(*platform, "--target", site, f"{wheel}[arrow]")
     # An emulated process cannot start another ARM program directly.
-    launcher, node = folder / "node", str(site / "nervix_ffi" / ARM.node)
+    launcher = folder / "node"
+    node = str(site / "nervix_ffi" / ARM.node)
     launcher.write_text(f'#!/bin/sh\nexec {shlex.join([*qemu, node])} "$@"\n')
     launcher.chmod(0o755)
     python = [*qemu, find_toolchain(ARM.name) / "bin" / "python3.12"]

@@ -45,7 +45,8 @@ def nxx_session_clock(
     clocks.finish_detaching()
     _check_no_reader(clocks.reader)
     if clocks.read(domain) is None:
-        query, attach = b"ATTACH DOMAIN CLOCK;", Owner("nx_execution", nx_execution_free)
+        query = b"ATTACH DOMAIN CLOCK;"
+        attach = Owner("nx_execution", nx_execution_free)
         outcome = Owner("nx_outcome", official.nx_outcome_free)
         prepare_in(session, domain, query, token, attach.address)
         nx_session_execute(session, attach.pointer, token, outcome.address)
@@ -105,7 +106,8 @@ def _clock_identity(clock: CData | None) -> object:
 def nxx_session_sleep_until(
     session: CData, planned: CData, target: int, token: CData, reached: CData
 ) -> CData:
-    clocks, identity = session_state(session).clocks, _clock_identity(planned)
+    clocks = session_state(session).clocks
+    identity = _clock_identity(planned)
     (domain,) = call_with_outputs(official.nx_domain_clock_domain, planned, out="bytes")
     duration_until = partial(
         call_with_outputs, official.nx_domain_clock_wall_duration_until, planned

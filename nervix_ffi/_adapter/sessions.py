@@ -122,7 +122,8 @@ def nx_session_prepare(
     execution = _Execution(address_of(session), session_state(session).domain)
     statements = split(query.decode("utf-8"))
     if len(statements) == 1:  # A client-side statement is refused beside others (L-2).
-        execution.kind, execution.selects = statements[0].kind, statements[0].selects
+        execution.kind = statements[0].kind
+        execution.selects = statements[0].selects
     execution.begins_transaction = any(statement.kind == "BEGIN" for statement in statements)
     check(official.nx_session_prepare(session, query, length, token, out))
     _executions[address_of(out[0])] = execution
@@ -220,7 +221,8 @@ def _check_supported(state: SessionState, execution: _Execution) -> None:
 
 @replacement
 def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData) -> CData:
-    state, execution = session_state(session), _executions[address_of(pointer)]
+    state = session_state(session)
+    execution = _executions[address_of(pointer)]
 
     def execute() -> bool:
         check(official.nx_session_execute(session, pointer, token, out))

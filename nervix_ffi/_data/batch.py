@@ -157,7 +157,8 @@ def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
     """
     if isinstance(data, Batch):
         return data
-    source, options = unwrap_frame(data), {"cast": True} if cast else {}
+    source = unwrap_frame(data)
+    options = {"cast": True} if cast else {}
     if arrow.is_arrow(source):
         pointer = convert_arrow(schema, source, options)
     else:

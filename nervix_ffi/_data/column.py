@@ -79,7 +79,8 @@ class Column:
         Returns:
             One item per row, with None for a null and REDACTED for a redacted value.
         """
-        cells, kind = self._innermost(), self.field.levels[-1].type
+        cells = self._innermost()
+        kind = self.field.levels[-1].type
         if kind in TIME_TYPES:
             cells = list(map(partial(int.__new__, TIME_TYPES[kind]), cells))
             if datetimes:
@@ -88,7 +89,8 @@ class Column:
             cells = _split_at(
                 cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist()
             )
-        states, present = self.states.tobytes(), int(CellState.VALUE)
+        states = self.states.tobytes()
+        present = int(CellState.VALUE)
         if states.count(present) == len(states):
             return cells
         null = int(CellState.NULL)
@@ -151,7 +153,8 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
     """
     states, out_ptr = _allocate(rows)
     check(cells.states(index, out_ptr, rows))
-    count, offsets = rows, {}
+    count = rows
+    offsets = {}
     for level, outer in enumerate(field.levels[:-1]):
         if outer.type == Type.LIST:
             ends, out_ptr = _allocate((count + 1) * 8, "uint64_t[]")
@@ -160,7 +163,8 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
             count = offsets[level][-1]
         else:
             count *= outer.length
-    level, kind = len(field.levels) - 1, field.levels[-1].type
+    level = len(field.levels) - 1
+    kind = field.levels[-1].type
     if kind in FORMATS:
         size = count * struct.calcsize(FORMATS[kind])
         values, out_ptr = _allocate(size)

@@ -50,7 +50,8 @@ def convert_text(
     schema: Schema, block: bytes | memoryview, options: CoreOptions
 ) -> tuple[CData, Report]:
     """Return a native batch of the complete rows in a block, and how much was consumed."""
-    batch, report = Owner("nx_batch", lib.nx_batch_release), Owner("nxx_text", lib.nxx_text_free)
+    batch = Owner("nx_batch", lib.nx_batch_release)
+    report = Owner("nxx_text", lib.nxx_text_free)
     # Released at once: CPython can crash collecting an exported memoryview in a traceback cycle.
     with ffi.from_buffer("uint8_t[]", block) as data:
         check(

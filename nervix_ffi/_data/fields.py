@@ -101,7 +101,8 @@ class FieldParser:
         while True:
             name = fold_name(self._take("word", "a field such as `id U32`").strip("`"), "field")
             levels = self._parse_type()
-            sensitive, nullable = self._accept("SENSITIVE"), self._accept("OPTIONAL")
+            sensitive = self._accept("SENSITIVE")
+            nullable = self._accept("OPTIONAL")
             yield Field(name, levels, nullable, sensitive or self._accept("SENSITIVE"))
             if self._tokens:
                 self._expect(",")

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from nervix_ffi._results.events import Rows
     from nervix_ffi._results.outcome import Outcome
 
-MAX_ROWS, MAX_FIELDS, MAX_VALUE_CHARS = 10, 100, 100
+MAX_ROWS = 10
+MAX_FIELDS = 100
+MAX_VALUE_CHARS = 100
 
 
 def show_rows(data: Rows | Batch) -> str:

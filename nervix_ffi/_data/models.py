@@ -207,7 +207,8 @@ def _qualifier(annotation: Any) -> str | None:
 
 
 def _parse_hint(annotation: Any) -> Hint:
-    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    origin = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
     if origin is Annotated:
         hint = _parse_hint(arguments[0])
         notes = [item for item in arguments[1:] if isinstance(item, str)]

@@ -22,7 +22,8 @@ def is_frame(data: object) -> bool:
 
 def frame_schema(frame: Any) -> Any:
     """Return the pyarrow schema of a DataFrame."""
-    pyarrow, fields = import_pyarrow(), []
+    pyarrow = import_pyarrow()
+    fields = []
     for name, column in _with_index_columns(frame).items():
         try:
             fields.append((str(name), pyarrow.array(column, from_pandas=True).type))

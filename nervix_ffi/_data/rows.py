@@ -155,12 +155,14 @@ def pack_rows(
     schema: Schema, rows: Sequence[Any], keys: Sequence[str | int], options: CoreOptions
 ) -> CData:
     """Pack dicts or tuples that need no conversion. Raises TypeError for any other."""
-    rows, found = tuple(rows), 0
+    rows = tuple(rows)
+    found = 0
     out = Owner("nx_batch_builder", lib.nx_batch_builder_free)
     check(lib.nx_batch_builder_new(schema._native, len(rows), out.address))
     builder = out.pointer
     for index, (field, key) in enumerate(zip(schema.fields, keys)):
-        level, scalar = len(field.levels) - 1, field.levels[-1].type
+        level = len(field.levels) - 1
+        scalar = field.levels[-1].type
         if field.is_list or scalar in _UNIT_OPTIONS:
             cells, present = _get_cells(rows, key)
             packed = _pack_nested(builder, index, field, cells, options)._replace(found=present)

@@ -226,9 +226,13 @@ def own_schema(schema: CData, lib: Lib = lib) -> Schema:
 
 
 def _read_fields(schema: CData, part: Part, lib: Lib) -> tuple[Field, ...]:
-    name, length, kind = ffi.new("const uint8_t **"), ffi.new("size_t *"), ffi.new("nx_type *")
-    nullable, sensitive = ffi.new("bool *"), ffi.new("bool *")
-    count, elements = ffi.new("size_t *"), ffi.new("uint32_t *")
+    name = ffi.new("const uint8_t **")
+    length = ffi.new("size_t *")
+    kind = ffi.new("nx_type *")
+    nullable = ffi.new("bool *")
+    sensitive = ffi.new("bool *")
+    count = ffi.new("size_t *")
+    elements = ffi.new("uint32_t *")
     fields = []
     check(lib.nx_schema_field_count(schema, part, count))
     for index in range(count[0]):

@@ -39,7 +39,8 @@ class BatchReader:
         self.position = 0
         self._exit: BaseException | None = None
         self._items: list[Any] = []
-        self._filled, self._emptied = asyncio.Event(), asyncio.Event()
+        self._filled = asyncio.Event()
+        self._emptied = asyncio.Event()
         self._pump: asyncio.Task[None] | None = None
         if isinstance(source, AsyncIterable):
             self._batches: Iterator[tuple[int, Batch]] = iter(())

@@ -167,7 +167,8 @@ class _Splitter:
         exhausted = False
         while not exhausted:
             rows: list[Row] = []
-            others, failure = [], None
+            others = []
+            failure = None
             try:
                 for item in items:
                     if (row := as_dict(item)) is None:
@@ -211,7 +212,8 @@ class _Splitter:
             if file.format in TEXT_FORMATS:
                 yield from self._split_text(file)
                 continue
-            options, origin = {**self._core_options, "partitions": file.partitions}, self._position
+            options = {**self._core_options, "partitions": file.partitions}
+            origin = self._position
             for table in read_table_file(file):
                 yield from self._split_part(table, options, file.name, origin)
 

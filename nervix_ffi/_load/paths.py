@@ -93,7 +93,8 @@ class InputFile:
         if hasattr(stream, "peek"):
             head = stream.peek(4)
         elif stream.seekable():
-            position, head = stream.tell(), stream.read(4)
+            position = stream.tell()
+            head = stream.read(4)
             stream.seek(position)
         by_suffix = COMPRESSIONS.get(PurePath(self.name).suffix.lower())
         if by_suffix and self.is_regular and not head:
@@ -187,10 +188,12 @@ def _list_files(location: str, file_format: str | None) -> list[InputFile]:
     if url:
         filesystem, location = _connect(location)
         root, paths = _list_remote(filesystem, location)
-        prefix, opener = url[0], filesystem.open_input_file
+        prefix = url[0]
+        opener = filesystem.open_input_file
     else:
         root, paths = _list_local(location)
-        prefix, opener = "", partial(open, mode="rb")
+        prefix = ""
+        opener = partial(open, mode="rb")
     patterns = PurePath(location).parts[len(root.parts) :]
     files = []
     for path in sorted(set(paths)):

@@ -119,7 +119,8 @@ class TextReader:
         return DataError(reason, file=self._name, row=self.row, line=self._line)
 
     def _fill(self) -> None:
-        pending, stream = len(self._buffer), self._stream
+        pending = len(self._buffer)
+        stream = self._stream
         if pending > MAX_ROW_BYTES:
             raise self.error(f"the row exceeds {MAX_ROW_BYTES >> 20} MiB; look for an open quote")
         # Take what a pipe has, so that its rows are not delayed. A long row is parsed again after

@@ -30,10 +30,13 @@ def tokenize(source: str, *, comments: bool = True) -> list[Token]:
     data = source.encode("utf-8", "replace")
     out = Owner("nxx_text", lib.nxx_text_free)
     check(lib.nxx_script_tokenize(data, len(data), out.address))
-    tokens, end, previous_byte = [], 0, 0
+    tokens = []
+    end = 0
+    previous_byte = 0
     for kind, start_byte, end_byte in json.loads(read_text(out)):
         start = end + len(data[previous_byte:start_byte].decode())
-        end, previous_byte = start + len(data[start_byte:end_byte].decode()), end_byte
+        end = start + len(data[start_byte:end_byte].decode())
+        previous_byte = end_byte
         if comments or kind != "comment":
             tokens.append(Token(kind, source[start:end], start, end))
     return tokens
@@ -48,7 +51,8 @@ def redact(text: str, statement: str = "") -> str:
         text: Statements, or a message.
         statement: The statement that a message is about. Its secrets are hidden there too.
     """
-    data, query = text.encode("utf-8", "replace"), statement.encode("utf-8", "replace")
+    data = text.encode("utf-8", "replace")
+    query = statement.encode("utf-8", "replace")
     out = Owner("nxx_text", lib.nxx_text_free)
     check(lib.nxx_script_redact(data, len(data), query, len(query), out.address))
     return read_text(out)

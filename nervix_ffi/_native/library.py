@@ -107,10 +107,12 @@ def _bind_official(dll: ctypes.CDLL) -> tuple[int, dict[str, Any]]:
     types = {name: ffi.typeof(getattr(compiled, name)) for name in FUNCTIONS if name[:3] == "nx_"}
     types |= {name: c_type for name, c_type in _OPTIONAL_FUNCTIONS.items() if hasattr(dll, name)}
     if hasattr(dll, "nx_schema_parametrizer"):
-        generation, renamed = 3, {"nx_schema_branch": "nx_schema_parametrizer"}
+        generation = 3
+        renamed = {"nx_schema_branch": "nx_schema_parametrizer"}
     else:
         has_options = any(hasattr(dll, name) for name in _CONNECT_FUNCTIONS if "options" in name)
-        generation, renamed = 2 if has_options else 1, {}
+        generation = 2 if has_options else 1
+        renamed = {}
     if generation > 1:
         types |= _CONNECT_FUNCTIONS
     return generation, {name: _resolve(dll, renamed.get(name, name), types[name]) for name in types}

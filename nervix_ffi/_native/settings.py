@@ -116,7 +116,8 @@ def _is_local(address: str) -> bool:
 
 def _parse_addresses(text: str) -> list[str]:
     """Split a list such as "node-1,node-2:5000". Each address inherits the previous scheme."""
-    addresses, scheme = [], "http"
+    addresses = []
+    scheme = "http"
     for address in text.split(","):
         prefix, separator, host = address.strip().rpartition("://")
         scheme = prefix if separator else scheme
@@ -182,10 +183,8 @@ def read_settings(
     from_url: dict[str, Any] = {}
 
     def resolve(name: str, argument: Any) -> Any:
-        value, variable = (
-            from_url.get(name) if argument is None else argument,
-            f"NERVIX_{name.upper()}",
-        )
+        value = from_url.get(name) if argument is None else argument
+        variable = f"NERVIX_{name.upper()}"
         if value is None and os.environ.get(variable):
             variables.append(variable)
             return os.environ[variable]

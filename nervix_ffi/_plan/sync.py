@@ -235,7 +235,8 @@ class Plan(Uncopyable):
 
     def _compare(self, step: PlanStep, outline: Outline, deadline: Deadline) -> PlanStep:
         """Mark a CREATE IF NOT EXISTS as unchanged if the server has its model."""
-        kind, name = outline.head.kind, outline.tokens[outline.name_index].text
+        kind = outline.head.kind
+        name = outline.tokens[outline.name_index].text
         read = "DESCRIBE" if kind == "resource" else "SHOW CREATE"
         assert self._plan_session is not None
         execution = self._plan_session._prepare(f"{read} {kind.upper()} {name};", step.domain)
@@ -256,7 +257,8 @@ class Plan(Uncopyable):
         sizes: Counter[str | None] = Counter()
         restores = False
         for stage in self._stages:
-            domain, outlines = stage.domain, [Outline(each.text) for each in stage.statements]
+            domain = stage.domain
+            outlines = [Outline(each.text) for each in stage.statements]
             if not stage.transactional:
                 head = outlines[0].head
                 restores = restores or head.verb == "restore"
@@ -350,7 +352,8 @@ class Plan(Uncopyable):
         if self._finished:
             raise ClosedError("the plan was already applied or closed; plan again")
         self._finished = True
-        deadline, outcomes = Deadline(None, cancel), []
+        deadline = Deadline(None, cancel)
+        outcomes = []
         try:
             self._require_current(deadline)
             for stage in self._stages:
@@ -387,7 +390,8 @@ class Plan(Uncopyable):
             self._inspect(transaction, deadline)
         elif self.applied:  # The script's own STOP, START or UPLOAD made the preview stale.
             self._inspect(transaction, deadline)
-        steps, count = self._steps[stage], None
+        steps = self._steps[stage]
+        count = None
         try:
             outcome = transaction.commit(expected=transaction.preview, cancel=deadline.cancel)
         except BaseException:
@@ -431,7 +435,8 @@ class Plan(Uncopyable):
                 status = {name: current[name] for name in status if name in current}
         finally:
             if isinstance(error, CommandFailed):
-                error.preceding, error.domain_status = applied, status
+                error.preceding = applied
+                error.domain_status = status
             else:
                 logger.warning("apply did not finish.%s", describe_partial(applied, status))
 

@@ -166,7 +166,8 @@ def bind_params(query: str, params: Sequence[object] | None) -> str:
     tokens = tokenize(query, comments=False)
     words = ["", *(token.text.upper() for token in tokens), ""]
     parts: list[str] = []
-    end, in_braces = 0, False
+    end = 0
+    in_braces = False
     for before, token, after in zip(words, tokens, words[2:]):
         if token.text in ("{", "}"):
             in_braces = token.text == "{"

@@ -128,7 +128,8 @@ class SubscriptionEnded(Event):
         raise self._to_error()
 
     def _to_error(self) -> SubscriptionEndedError:
-        name, cause = printable_name(self.subscription), self.message or self.reason or "unknown"
+        name = printable_name(self.subscription)
+        cause = self.message or self.reason or "unknown"
         error = SubscriptionEndedError(f"the server ended subscription {name}: {cause}")
         error.reason = self.reason
         return error
@@ -149,7 +150,8 @@ class SchemaCache:
         """Read the schema of a native event or batch with the accessor ``function``."""
         out = Owner("nx_schema", lib.nx_schema_free)
         check(function(owner, out.address))
-        pointer, last = out.pointer, self._last
+        pointer = out.pointer
+        last = self._last
         if last is None or last[0] != pointer:
             self._last = last = pointer, read_schema(pointer)
         return last[1]
@@ -248,7 +250,8 @@ class Rows(Event):
         return self._batches[part]
 
     def _column(self, index: int, part: Part) -> Column:
-        field, event = self.schema.part(part)[index], self._event
+        field = self.schema.part(part)[index]
+        event = self._event
         if field.is_list:
             return read_batch_column(self._batch(part), index, field, self._row_count(part))
         cells = Cells(

@@ -87,11 +87,9 @@ class Diagnostic:
         before, marked, after = parts
         if len(before) > MAX_EXCERPT_CHARS:
             before = ELLIPSIS + before[-MAX_EXCERPT_CHARS:]
-        before, marked, after = (
-            printable(before),
-            printable(truncate(marked, MAX_EXCERPT_CHARS)),
-            printable(truncate(after, MAX_EXCERPT_CHARS)),
-        )
+        before = printable(before)
+        marked = printable(truncate(marked, MAX_EXCERPT_CHARS))
+        after = printable(truncate(after, MAX_EXCERPT_CHARS))
         number = str(data.count(b"\n", 0, line_start) + first_line)
         mark = " " * _width(before) + "^" * max(1, _width(marked))
         return f"{number} | {before}{marked}{after}\n{' ' * len(number)} | {mark}"

@@ -143,7 +143,8 @@ class Endpoint(Uncopyable):
         deadline: Deadline,
     ) -> CData:
         """Make one attempt. The server refuses unless the endpoint has exactly these fields."""
-        scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
+        scope = encode(domain, "the domain")
+        endpoint = encode(name, "the name")
         wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
         out = Owner(f"nx_{cls._kind}", cls._function("free"))
         try:

@@ -157,7 +157,8 @@ def connect(
 
 
 def _connect(settings: Settings, deadline: Deadline) -> Session:
-    options, out = settings.options(), Owner("nx_session", lib.nx_session_free)
+    options = settings.options()
+    out = Owner("nx_session", lib.nx_session_free)
     function, extra = (
         (lib.nx_session_connect, []) if options is None else (lib.nxx_session_connect, [options])
     )
@@ -751,7 +752,8 @@ class Session(Uncopyable):
         Raises:
             RejectedError: The domain does not exist, or a transaction is open.
         """
-        name, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
+        name = self._resolve_domain(domain)
+        deadline = Deadline(timeout, cancel)
         data = encode(name, "the domain")
         # Prepared now, because use() may select another domain before the clock is closed.
         detach = self._prepare("DETACH DOMAIN CLOCK;", name)
@@ -837,7 +839,8 @@ class Session(Uncopyable):
         """
         if reopen:
             require("nxx_producer_reopen", "reopen=True")
-        domain, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
+        domain = self._resolve_domain(domain)
+        deadline = Deadline(timeout, cancel)
         ingestor = fold_name(ingestor, "ingestor")
         fields = self._fields("INGESTOR", ingestor, domain, deadline) if fields is None else fields
         pointer = Producer._open(
@@ -897,7 +900,8 @@ class Session(Uncopyable):
             raise InvalidArgumentError(f"settle must be 'manual' or 'auto', not {settle!r}")
         if reopen:
             require("nxx_consumer_reopen", "reopen=True")
-        domain, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
+        domain = self._resolve_domain(domain)
+        deadline = Deadline(timeout, cancel)
         emitter = fold_name(emitter, "emitter")
         fields = self._fields("EMITTER", emitter, domain, deadline) if fields is None else fields
         sizes = CONSUMER_BYTES if credit_bytes is None else (credit_bytes,)
@@ -988,9 +992,13 @@ class Session(Uncopyable):
             RejectedError: The server is an older one that reports state only as text.
         """
         require("nxx_outcome_state", "relay_state()")
-        arrow, deadline = import_pyarrow(), Deadline(timeout, cancel)
+        arrow = import_pyarrow()
+        deadline = Deadline(timeout, cancel)
         parts: list[pyarrow.RecordBatch] = []
-        query, after, restarts, page_rows = state_statement(relay, key), "", 0, 1
+        query = state_statement(relay, key)
+        after = ""
+        restarts = 0
+        page_rows = 1
         while True:
             try:
                 outcome = self.execute(
@@ -1003,7 +1011,9 @@ class Session(Uncopyable):
                 if not after or restarts == MAX_RESTARTS:
                     raise
                 # The state changed, so the earlier pages are stale.
-                parts, after, restarts = [], "", restarts + 1
+                parts = []
+                after = ""
+                restarts = restarts + 1
                 continue
             if outcome.state is None:
                 raise RejectedError(

@@ -45,7 +45,8 @@ class Transaction(Uncopyable):
         self, session: Session, domain: str, timeout: float | None, cancel: CancelToken | None
     ) -> None:
         self._session = session
-        self._timeout, self._cancel = timeout, cancel
+        self._timeout = timeout
+        self._cancel = cancel
         self._begin = session._prepare("BEGIN;", domain)
         self._reverting = False
         self.domain = domain

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-MAX_TEXT_CHARS, MAX_NAME_CHARS = 4000, 200
+MAX_TEXT_CHARS = 4000
+MAX_NAME_CHARS = 200
 
 ELLIPSIS = "\N{HORIZONTAL ELLIPSIS}"
 

@@ -136,7 +136,8 @@ class ClockReading:
         Raises:
             TypeMismatchError: The clock is stopped or not installed.
         """
-        now, out = _or_now(utc), "bool int64_t int64_t"
+        now = _or_now(utc)
+        out = "bool int64_t int64_t"
         has_window, earliest, latest = call_with_outputs(
             lib.nx_domain_clock_admission_window, self._pointer, now, out=out
         )

@@ -17,7 +17,10 @@ from nervix_ffi.enums import SubmissionResult
 
 CONNECT_TIMEOUT_S = 10
 
-FAILED, UNREACHABLE, UNKNOWN, INTERRUPTED = 1, 3, 4, 130
+FAILED = 1
+UNREACHABLE = 3
+UNKNOWN = 4
+INTERRUPTED = 130
 
 
 def is_uncertain(error: BaseException) -> bool:

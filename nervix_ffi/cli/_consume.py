@@ -110,7 +110,8 @@ def consume(
     once it is on disk, and a redelivery replaces its file. With -o - it is acknowledged once it is
     printed, and a redelivery is printed again.
     """
-    folder, to_stdout = Path(output or emitter), output == "-"
+    folder = Path(output or emitter)
+    to_stdout = output == "-"
     files = _Folder(folder, file_format)
     if to_stdout and file_format not in TEXT_FORMATS:
         raise click.UsageError(f"-o - needs one of the formats {', '.join(TEXT_FORMATS)}.")

@@ -106,7 +106,10 @@ class FileWriter:
 
     def _write_group(self) -> None:
         # Cleared first, so that a failed write is not repeated on exit.
-        group, self._group, self._group_rows, self._group_bytes = self._group, [], 0, 0
+        group = self._group
+        self._group = []
+        self._group_rows = 0
+        self._group_bytes = 0
         if group:
             table = pyarrow.Table.from_batches(group).combine_chunks()
             if table.schema != self._schema:

@@ -20,7 +20,8 @@ _SUFFIXES = {".mmd": "mermaid", ".mermaid": "mermaid", ".dot": "dot", ".gv": "do
 
 def render_tree(graph: Graph) -> Tree:
     """Draw the graph from its sources. A node with several inputs is expanded once."""
-    nodes, edges = graph.nodes, graph.edges
+    nodes = graph.nodes
+    edges = graph.edges
     by_id = {node.id: node for node in nodes}
     targets = {edge.target for edge in edges}
     drawn: set[GraphNode] = set()

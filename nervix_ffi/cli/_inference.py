@@ -310,7 +310,8 @@ def _candidate_types(kind: Any) -> list[str]:
     if types.is_dictionary(kind) or types.is_run_end_encoded(kind):
         return _candidate_types(kind.value_type)
     if hasattr(kind, "value_type") and not types.is_map(kind):
-        elements, size = _candidate_types(kind.value_type), getattr(kind, "list_size", 0)
+        elements = _candidate_types(kind.value_type)
+        size = getattr(kind, "list_size", 0)
         return [f"ARRAY<{element}, {size}>" if size else f"VEC<{element}>" for element in elements]
     if types.is_nested(kind):
         return []

@@ -76,7 +76,8 @@ class _LogHandler(logging.Handler):
 def show_log() -> None:
     """Route the package's log to the console."""
     logger = logging.getLogger("nervix_ffi")
-    logger.handlers, logger.propagate = [_LogHandler()], False
+    logger.handlers = [_LogHandler()]
+    logger.propagate = False
     logger.setLevel(logging.INFO)
 
 

@@ -53,7 +53,9 @@ def resumable(session: Session) -> Iterator[None]:
 
 
 def _print_hint(execution: Execution, domain: str | None) -> None:
-    token, position, query = execution.reference, execution.position, redact(execution.query)
+    token = execution.reference
+    position = execution.position
+    query = redact(execution.query)
     if preview := execution.preview:
         token += f":{'' if position is None else position}:{preview.position}"
         token += f":{preview.digest.hex()}:{preview.transaction}"

@@ -54,7 +54,8 @@ def unfinished(text: str) -> str:
 
 class _Highlighter(Lexer):
     def lex_document(self, document: Document) -> Callable[[int], StyleAndTextTuples]:
-        text, end = document.text, 0
+        text = document.text
+        end = 0
         fragments: StyleAndTextTuples = []
         for token in tokenize(text):
             if token.kind in _COLOURS and (token.kind != "word" or token.text.isupper()):

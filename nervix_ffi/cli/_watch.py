@@ -152,7 +152,9 @@ def follow(
     Returns:
         A lower bound on the number of missing rows, or None if there was no gap.
     """
-    seen, missing, flushed = 0, None, 0.0
+    seen = 0
+    missing = None
+    flushed = 0.0
     live = Live(
         get_renderable=lambda: Text(f"{pluralize(seen, 'row')}. Ctrl-C to stop.", style="dim"),
         console=err,

@@ -51,7 +51,8 @@ def _format_clock(clock: ClockReading | ClockChanged, pacing: Pacing) -> str:
 
 def _report_projection(clock: ClockReading, pacing: Pacing) -> str:
     """Report the clock's projections at its own UTC anchor."""
-    origin, utc = pacing.logical_origin, pacing.utc_anchor
+    origin = pacing.logical_origin
+    utc = pacing.utc_anchor
 
     def timestamp(value: int) -> str:
         return "origin" if value == origin else str(value)

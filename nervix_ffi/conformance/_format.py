@@ -39,7 +39,8 @@ def _format_cells(column: Column) -> list[str]:
 
 def _format_scalars(column: Column) -> list[str]:
     """Format the innermost level from its buffer, since a Python float can alter a NaN's bits."""
-    kind, values = Type(column.field.levels[-1].type), column.values
+    kind = Type(column.field.levels[-1].type)
+    values = column.values
     match kind:
         case Type.F32:
             return [f"f32:{bits:08x}" for bits in values.cast("B").cast("I")]

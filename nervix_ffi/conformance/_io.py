@@ -41,7 +41,8 @@ CREDIT_BYTES = 1024 * 1024
 
 
 def probe_io(settings: ProbeSettings) -> Report:
-    ingestor, emitter = settings["INGESTOR"], settings["EMITTER"]
+    ingestor = settings["INGESTOR"]
+    emitter = settings["EMITTER"]
     limits: dict[str, Any] = {"credit_bytes": CREDIT_BYTES, "timeout": TIMEOUT_S}
     with settings.connect() as session:
         for kind, call, name, fields in (
@@ -99,7 +100,8 @@ class _Endpoints:
         return self.consumer.next(timeout=TIMEOUT_S)
 
     def report_contracts(self) -> Report:
-        consumer, producer = self.consumer, self.producer
+        consumer = self.consumer
+        producer = self.producer
         yield (
             f"CONSUMER generation={consumer.generation} state={format_enum(consumer.state)} "
             f"{_format_policy(consumer)} "
@@ -189,7 +191,8 @@ class _Endpoints:
 
 
 def _format_policy(endpoint: Producer | Consumer) -> str:
-    policy, grant = endpoint.policy, endpoint.grant
+    policy = endpoint.policy
+    grant = endpoint.grant
     return (
         f"window={format_enum(policy.window)}/{policy.outstanding} "
         f"ack_timeout={policy.ack_timeout} credit={grant.batches}/{grant.bytes}"

@@ -22,7 +22,8 @@ from nervix_ffi.enums import Disposition, Part, Type
 
 
 def probe_rows(settings: ProbeSettings) -> Report:
-    relay, name = settings["RELAY"], settings["SUBSCRIPTION"]
+    relay = settings["RELAY"]
+    name = settings["SUBSCRIPTION"]
     check(settings["ROWS"].isdecimal(), "NERVIX_PROBE_ROWS is not a number")
     check(relay.isidentifier(), "NERVIX_PROBE_RELAY is not a name")
     check(name.isidentifier(), "NERVIX_PROBE_SUBSCRIPTION is not a name")

@@ -32,7 +32,8 @@ from nervix_ffi.paced_simulation._simulation import NEVER, Interval, Simulation
 from nervix_ffi.testing import LoopbackNode
 
 GRAPH = Path(__file__).with_name("paced_simulation.plexus")
-LEDGER, EFFECTS = "paced-simulation-ledger.jsonl", "paced-simulation-effects.jsonl"
+LEDGER = "paced-simulation-ledger.jsonl"
+EFFECTS = "paced-simulation-effects.jsonl"
 
 UNIT_SECONDS = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 UNIT_BYTES = {"": 1, "bytes": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
@@ -185,7 +186,9 @@ def main() -> int:
         with contextlib.ExitStack() as stack:
             if options.node:
                 node = stack.enter_context(LoopbackNode(load=GRAPH, protocol="nxel"))
-                options.server, options.username, options.password = node.uri, "default", "unused"
+                options.server = node.uri
+                options.username = "default"
+                options.password = "unused"
             return Simulation(options).run()
     except KeyboardInterrupt:
         print("error: interrupted", file=sys.stderr)

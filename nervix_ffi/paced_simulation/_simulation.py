@@ -230,7 +230,8 @@ class Simulation:
 
     def _open(self, call: Callable[[], T], unavailable: str) -> T:
         """Open an endpoint, retrying while it is unavailable or a START is awaited."""
-        start, reported = time.monotonic(), False
+        start = time.monotonic()
+        reported = False
         while True:
             try:
                 return call()
@@ -326,7 +327,10 @@ class Simulation:
                 f"CONSUMER delayed consumer={name} delay={format_duration(round(delay * 10**9))}"
             )
             self._sleep(delay)
-        consumer, opened, taken, start = None, "opened", 0, time.monotonic()
+        consumer = None
+        opened = "opened"
+        taken = 0
+        start = time.monotonic()
         while not leave_after.has_passed(taken, start):
             try:
                 if consumer is None:
@@ -343,7 +347,8 @@ class Simulation:
                 )
                 if error.reason in GENERATION_REASONS and not self.options.follow_generations:
                     return
-                consumer, opened = None, "reopened"
+                consumer = None
+                opened = "reopened"
             except (nervix_ffi.CancelledError, GenerationEnded):
                 break
             else:
@@ -391,7 +396,8 @@ class Simulation:
 
     def _apply(self, name: str, kind: str, delivery: nervix_ffi.Delivery) -> None:
         """Apply each row's effect at most once."""
-        identity, rows = delivery.identity.hex(), delivery.rows()
+        identity = delivery.identity.hex()
+        rows = delivery.rows()
         if self.options.processing_time:
             report(f"PROCESSING consumer={name} identity={identity}")
             self._sleep(self.options.processing_time)
@@ -576,7 +582,8 @@ class Simulation:
 
     def _inspect(self) -> None:
         """Report the server's view of the ingestor and the emitter."""
-        ingestor, emitter = self.options.ingestor, self.options.emitter
+        ingestor = self.options.ingestor
+        emitter = self.options.emitter
         for label, query, keys in (
             (ingestor, f"DESCRIBE INGESTOR {ingestor};", INGESTOR_KEYS),
             (f"emitter={emitter}", f"DESCRIBE EMITTER {emitter};", EMITTER_KEYS),
@@ -684,9 +691,11 @@ class Simulation:
     def _finish(self, consumers: list[threading.Thread], timeout: float) -> int:
         """Await outcomes and notices, print the summary, and return the exit status."""
         signal.signal(signal.SIGINT, signal.default_int_handler)  # Ctrl-C ends the program now.
-        self.cancel, deadline = nervix_ffi.CancelToken(), time.monotonic() + timeout
+        self.cancel = nervix_ffi.CancelToken()
+        deadline = time.monotonic() + timeout
         self._wait(lambda: not self.outstanding, timeout)
-        outstanding, missing = len(self.outstanding), self.notices - self.effects.applied
+        outstanding = len(self.outstanding)
+        missing = self.notices - self.effects.applied
         if missing:
             report(f"WAITING notices outstanding={len(missing)}")
             self._wait(lambda: self.notices <= self.effects.applied, deadline - time.monotonic())

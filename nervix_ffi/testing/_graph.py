@@ -123,7 +123,9 @@ class IsolatedGraph:
 
     def _add_command(self, statement: Statement) -> None:
         outline = Outline(statement.text)
-        head, text, domain = outline.head, statement.text, None
+        head = outline.head
+        text = statement.text
+        domain = None
         if statement.selects:
             self.select_domain(statement.selects)
             return
@@ -214,7 +216,9 @@ class IsolatedGraph:
         return None
 
     def _convert_ingestor(self, statement: Statement, outline: Outline) -> str | None:
-        head, words, codec = outline.head, outline.words, outline.find("decode", "using")
+        head = outline.head
+        words = outline.words
+        codec = outline.find("decode", "using")
         if codec is None:
             self.omit(head, "has no codec to take its schema from")
             return None

@@ -409,7 +409,8 @@ class LoopbackNode:
                 body,
             )
             response = connection.getresponse()
-            data, status = response.read(), response.status
+            data = response.read()
+            status = response.status
         except OSError as error:
             raise LoopbackError(
                 f"the control endpoint does not answer {action}: {error}"

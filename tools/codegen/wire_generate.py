@@ -79,7 +79,8 @@ def fixtures(flatc: str, scratch: Path) -> dict[Path, bytes]:
     sources = WIRE / "tests/fixtures"
     for source in sorted([*sources.glob("*/*.json"), *sources.glob("nxel/*/*.json")]):
         directory = source.parent.relative_to(sources)
-        root, out = WIRE / "schema" / f"{directory}.fbs", scratch / directory
+        root = WIRE / "schema" / f"{directory}.fbs"
+        out = scratch / directory
         run([flatc, "--binary", "-I", str(root.parent), "-o", str(out), str(root), str(source)])
         frames[source.with_suffix(".bin")] = (out / f"{source.stem}.bin").read_bytes()
     return frames

@@ -155,7 +155,8 @@ def read(directory: Path) -> Schema:
         bodies += [(path, match) for match in DECLARATION.finditer(text)]
     unions = {match["name"] for _, match in bodies if match["kind"] == "union"}
     for path, match in bodies:
-        name, kind = match["name"], match["kind"]
+        name = match["name"]
+        kind = match["kind"]
         doc = tuple(line.strip()[3:].strip() for line in match["doc"].splitlines())
         if kind in ("enum", "union"):
             plain = re.sub(r"//[^\n]*", "", match["body"] or "")
