@@ -16,6 +16,7 @@ def run(*args: str | Path, **env: str) -> None:
     assert (process.returncode, process.stderr) == (0, ""), process.stdout + process.stderr
 
 
+@pytest.mark.timing
 def test_fake_library_suite(fake_library: Path) -> None:
     suite = HERE / "fake"
     # Captured log records would keep library objects alive through their exceptions.

@@ -71,6 +71,7 @@ def publish_when_open(process: subprocess.Popen[str], node: LoopbackNode) -> Non
     process.stdin.flush()
 
 
+@pytest.mark.timing
 @pytest.mark.unix
 @pytest.mark.rule("B-2", "B-3", "B-14", "B-15")
 def test_fork_with_handles_in_use(node: LoopbackNode) -> None:

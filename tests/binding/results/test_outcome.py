@@ -112,6 +112,7 @@ def test_excess_diagnostics_are_counted() -> None:
     assert lines[-1] == "… and 81 more"
 
 
+@pytest.mark.timing
 def test_many_diagnostics_render_quickly() -> None:
     query = "CREATE RELAY;" * 100
     statements = tuple(

@@ -113,6 +113,7 @@ def test_corrupt_clock_frame_causes_gap(
 # ---- signals
 
 
+@pytest.mark.timing
 @pytest.mark.rule("B-11", "B-14", "B-15", "P-7", "EC-2")
 @pytest.mark.parametrize(
     "name", ["submit", "result", "close", "next", "iteration", "clock", "sleep"]

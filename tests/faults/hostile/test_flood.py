@@ -387,6 +387,7 @@ def suspend_node(node: LoopbackNode) -> Iterator[Callable[[], None]]:
     os.kill(node.pid, signal.SIGCONT)
 
 
+@pytest.mark.timing
 @pytest.mark.unix
 @pytest.mark.rule("B-14", "P-4", "T-8")
 def test_stalled_peer_applies_backpressure(
@@ -427,6 +428,7 @@ def test_stalled_peer_applies_backpressure(
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
+@pytest.mark.timing
 @pytest.mark.unix
 @pytest.mark.rule("B-14")
 def test_interrupt_submit_to_stalled_peer(

@@ -21,6 +21,7 @@ from tests.support import GRAPH, TIMEOUT_S, connect, counts, expect_line, finish
 from tests.support.programs import program, start_python
 
 
+@pytest.mark.timing
 @pytest.mark.unix
 def test_interrupt_in_connect() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, LoopbackNode(load=GRAPH) as node:
@@ -31,6 +32,7 @@ def test_interrupt_in_connect() -> None:
         assert process.returncode == 0
 
 
+@pytest.mark.timing
 @pytest.mark.unix
 @pytest.mark.rule("B-1", "D-4")
 def test_interrupt_in_execute() -> None:
@@ -49,6 +51,7 @@ def test_interrupt_in_execute() -> None:
         assert counts(node)["executed"][reference] == 1
 
 
+@pytest.mark.timing
 @pytest.mark.unix
 @pytest.mark.parametrize("reader", ["session", "subscription"])
 def test_interrupt_in_next_event(reader: str) -> None:
@@ -108,6 +111,7 @@ def test_existing_wakeup_fd_receives_signals(node: LoopbackNode) -> None:
             signal.signal(signal.SIGUSR1, previous)
 
 
+@pytest.mark.timing
 @pytest.mark.rule("D-4")
 @pytest.mark.parametrize("seconds", [0.0, 0.05, 0.3])
 def test_timeout_leaves_session_usable(node: LoopbackNode, seconds: float) -> None:
@@ -151,6 +155,7 @@ def test_exit_with_everything_open_and_in_cycles() -> None:
 # ---- forks
 
 
+@pytest.mark.timing
 @pytest.mark.unix
 @pytest.mark.rule("B-2")
 def test_fork_closes_inherited_handles() -> None:

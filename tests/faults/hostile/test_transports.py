@@ -900,6 +900,7 @@ SIMPLE_FAULTS = {
 }
 
 
+@pytest.mark.timing
 @pytest.mark.rule("X-7", "N-4")
 @pytest.mark.parametrize("name", SIMPLE_FAULTS)
 def test_close_is_prompt_after_fault(servers: Servers, name: str) -> None:
@@ -929,6 +930,7 @@ def test_close_is_prompt_after_fault(servers: Servers, name: str) -> None:
     scenario.check_clean()
 
 
+@pytest.mark.timing
 @pytest.mark.rule("X-7")
 def test_exit_with_broken_sessions(servers: Servers) -> None:
     server = servers.plain

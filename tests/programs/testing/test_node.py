@@ -449,6 +449,7 @@ def test_session_survives_invalid_query(session: Session, text: str) -> None:
 # ---- signals, exits, forks
 
 
+@pytest.mark.timing
 def test_handles_survive_ctrl_c() -> None:
     result = run_python(program("programs/testing/interrupt_waits"), GRAPH=GRAPH)
     assert (result.returncode, result.stderr) == (0, "")
