@@ -1,4 +1,4 @@
-"""``LoopbackNode``, and sessions across signals, exits and forks."""
+"""``LoopbackNode``: starting, publishing and control."""
 
 from __future__ import annotations
 
@@ -17,84 +17,20 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import (
-    REDACTED,
-    CommandFailed,
-    ConnectError,
-    InvalidArgumentError,
-    Rows,
     Session,
-    Timestamp,
 )
-from nervix_ffi.enums import Origin, Part
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackError, LoopbackNode
-from tests.support import eventually
+from tests.support import eventually, node_with
+from tests.support.garden import GRAPH, next_rows
 from tests.support.programs import program, run_python, start_python
 
-GRAPH = """
-CREATE UNPACED DOMAIN garden;
-USE garden;
-CREATE SCHEMA plant (
-  id U32, bed STRING, note STRING OPTIONAL, tags VEC<STRING>, grid ARRAY<I16, 2, 2> OPTIONAL,
-  spans VEC<ARRAY<DATETIME, 2>>,
-  heights VEC<F32>, raw BYTES, at DATETIME, alive BOOL, secret VEC<STRING> SENSITIVE
-);
-CREATE SCHEMA bed_key (bed STRING);
-CREATE PARAMETRIZER by_bed SCHEMA bed_key TTL 5m;
-CREATE RELAY plants SCHEMA plant BRANCHED BY by_bed;
-CREATE SCHEMA small (id U32, note STRING);
-CREATE RELAY smalls SCHEMA small UNBRANCHED;
-START;
-"""
-
-PLANTS = [
-    {
-        "id": 1,
-        "bed": "a\0b",
-        "note": None,
-        "tags": ["", "héllo 世界", "x\0y"],
-        "grid": [[1, -2], [32767, -32768]],
-        "spans": [[Timestamp(-(2**63)), Timestamp(2**63 - 1)], [Timestamp(0), Timestamp(1)]],
-        "heights": [0.5, -0.0, 3.4028234663852886e38],
-        "raw": b"\x00\xff\xfe",
-        "at": Timestamp(-1),
-        "alive": True,
-        "secret": ["hidden"],
-    },
-    {
-        "id": 2**32 - 1,
-        "bed": "a\0b",
-        "note": "",
-        "tags": [],
-        "grid": None,
-        "spans": [],
-        "heights": [],
-        "raw": b"",
-        "at": Timestamp(2**63 - 1),
-        "alive": False,
-        "secret": [],
-    },
-]
-
-
-@pytest.fixture
-def node() -> Iterator[LoopbackNode]:
-    with LoopbackNode(load=GRAPH) as opened:
-        yield opened
+node = node_with(GRAPH)
 
 
 @pytest.fixture
 def session(node: LoopbackNode) -> Iterator[Session]:
     with nervix_ffi.connect(node.uri, domain="garden", timeout=30) as opened:
         yield opened
-
-
-def next_rows(subscription: nervix_ffi.Subscription) -> Rows:
-    event = subscription.next(timeout=30)
-    assert isinstance(event, Rows), event
-    return event
-
-
-# ---- the node
 
 
 @pytest.mark.unix
@@ -341,138 +277,6 @@ def test_publish_rows_and_arrow(node: LoopbackNode, session: Session) -> None:
     node.publish("smalls", table, domain="garden")
     node.publish("smalls", table.to_batches()[0], domain="garden")
     assert [len(next_rows(subscription)) for _ in range(3)] == [1, 2, 2]
-
-
-# ---- rows
-
-
-@pytest.mark.rule("R-3", "R-4", "R-5")
-def test_lists_match_in_python_and_arrow(node: LoopbackNode, session: Session) -> None:
-    with session.subscribe("plants") as subscription:
-        assert [field.type_name for field in subscription.schema.fields][3:7] == [
-            "VEC<STRING>",
-            "ARRAY<I16, 2, 2>",
-            "VEC<ARRAY<DATETIME, 2>>",
-            "VEC<F32>",
-        ]
-        node.publish("plants", PLANTS, domain="garden")
-        rows = next_rows(subscription)
-        assert rows.rows() == [{**plant, "secret": REDACTED} for plant in PLANTS]
-        assert rows.key == {"bed": "a\0b"}
-        assert [
-            column.to_list() for column in map(rows.column, range(len(rows.schema.fields)))
-        ] == [[row[name] for row in rows.rows()] for name in rows.schema.names]
-        batch = rows.to_arrow()
-        batch.validate(full=True)
-        secret = batch.schema.field("secret")
-        assert secret.nullable
-        assert secret.metadata == {b"nervix.redacted": b"true"}
-        assert batch.column("secret").null_count == 2
-        for name in ("tags", "grid", "heights", "note", "raw", "alive"):
-            assert batch.column(name).to_pylist() == [plant[name] for plant in PLANTS]
-        assert batch.column("at").cast("int64").to_pylist() == [plant["at"] for plant in PLANTS]
-        assert batch.column("heights").flatten().view(pyarrow.uint32()).to_pylist()[1] == 0x80000000
-        assert pyarrow.record_batch(rows).equals(batch)
-        del rows
-        assert batch.column("tags").to_pylist()[0] == PLANTS[0]["tags"], (
-            "a batch outlives its event"
-        )
-        # An unconsumed capsule releases its data when collected.
-        node.publish("plants", PLANTS, domain="garden")
-        next_rows(subscription).__arrow_c_array__()
-
-
-def test_unknown_column(node: LoopbackNode, session: Session) -> None:
-    subscription = session.subscribe("plants")
-    node.publish("plants", PLANTS, domain="garden")
-    rows = next_rows(subscription)
-    for bad in (lambda: rows.column(99), lambda: rows.column(1, Part.BRANCH_KEY)):
-        with pytest.raises(InvalidArgumentError):
-            bad()
-    assert session.execute("SHOW CREATE RELAY plants;").completed
-
-
-# ---- bad input
-
-
-@pytest.mark.parametrize(
-    "server",
-    [
-        "ftp://127.0.0.1:1",
-        "http://",
-        "http://127.0.0.1:1/path",
-        "http://u:p@127.0.0.1:1",
-        "http://a b",
-    ],
-)
-def test_malformed_server_address(server: str) -> None:
-    with pytest.raises(InvalidArgumentError):
-        nervix_ffi.connect(server, timeout=30)
-
-
-def test_wrong_password_is_refused_and_not_shown() -> None:
-    with LoopbackNode(user="ann", password="right") as node:
-        with pytest.raises(ConnectError) as caught:
-            nervix_ffi.connect(node.uri, username="ann", password="not-this-one", timeout=30)
-        assert "not-this-one" not in str(caught.value)
-        with nervix_ffi.connect(node.uri, username="ann", password="right", timeout=30) as session:
-            assert session.execute("LIST DOMAINS;").completed
-
-
-def test_connection_refused() -> None:
-    with pytest.raises(ConnectError):
-        nervix_ffi.connect("http://127.0.0.1:1", timeout=30)
-
-
-def test_session_survives_syntax_error(
-    session: Session,
-) -> None:
-    with pytest.raises(CommandFailed) as caught:
-        session.execute("CREATE RELAY\n  é !;")
-    (diagnostic,) = caught.value.outcome.diagnostics
-    assert diagnostic.span is not None
-    line = str(caught.value).splitlines()
-    assert line[-2].startswith("2 | ")
-    assert "^" in line[-1]
-    assert caught.value.reference is not None
-    outcome = session.execute("SHOW CREATE RELAY plants;")
-    assert (outcome.origin, outcome.already_existed) == (Origin.EXECUTED, False)
-
-
-@pytest.mark.parametrize("text", ["", "a\ud800b", "SHOW CREATE RELAY a\0b;"])
-def test_session_survives_invalid_query(session: Session, text: str) -> None:
-    with pytest.raises((InvalidArgumentError, CommandFailed)):
-        session.execute(text, timeout=30)
-    assert session.execute("SHOW CREATE RELAY plants;").completed
-
-
-# ---- signals, exits, forks
-
-
-@pytest.mark.timing
-def test_handles_survive_ctrl_c() -> None:
-    result = run_python(program("programs/testing/interrupt_waits"), GRAPH=GRAPH)
-    assert (result.returncode, result.stderr) == (0, "")
-    print(result.stdout)
-    assert len(result.stdout.splitlines()) == 3
-
-
-@pytest.mark.unix
-@pytest.mark.rule("X-7")
-@pytest.mark.parametrize("end", ["close", "collect", "exit", "kill", "daemon threads"])
-def test_process_exit_never_half_closes(node: LoopbackNode, end: str) -> None:
-    result = run_python(program("programs/testing/end_session"), SERVER=node.uri, END=end)
-    assert (result.returncode, result.stderr) == (-9 if end == "kill" else 0, "")
-    node.wait(sessions={"exactly": 0})
-    ended = node.counts()["sessions"]["ended"]
-    assert ended["end_stream"] == 0
-    assert ended["reset"] + ended["lost"] == 1
-
-
-@pytest.mark.unix
-def test_fork_closes_inherited_handles(node: LoopbackNode) -> None:
-    result = run_python(program("programs/testing/fork_session"), SERVER=node.uri)
-    assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_password_is_not_in_the_arguments() -> None:
