@@ -27,6 +27,20 @@ pytest.register_assert_rewrite("tests.faults.cuts")
 
 ROOT = Path(__file__).resolve().parent.parent
 
+#: Suites that compile code, or start processes for most of their tests.
+SLOW_SUITES = (
+    "tests/test_rust.py",
+    "tests/abi/host/",
+    "tests/conformance/probes/",
+    "tests/docs/",
+    "tests/faults/",
+    "tests/packaging/",
+    "tests/programs/cli/",
+    "tests/programs/ray/",
+    "tests/programs/test_paced_simulation.py",
+    "tests/stress/",
+)
+
 # CI must be deterministic. Local runs explore new examples.
 settings.register_profile("ci", derandomize=True)
 if os.environ.get("CI") == "true":
@@ -53,14 +67,17 @@ def pytest_configure(config: pytest.Config) -> None:
         translate_graphs(patch)
 
 
+@pytest.hookimpl(tryfirst=True)  # Before -m selects.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the slow Rust tests first, and disable timeouts in stress runs."""
-    slow = ("tests/stress", "tests/faults", "tests/programs/ray", "tests/packaging")
+    """Mark the slow suites and start them first, and disable timeouts in stress runs."""
     items.sort(
-        key=lambda item: (item.path.name != "test_rust.py", not item.nodeid.startswith(slow))
+        key=lambda item: (item.path.name != "test_rust.py", not item.nodeid.startswith(SLOW_SUITES))
     )
-    for item in items if STRESS_SEED is not None else []:
-        item.add_marker(pytest.mark.timeout(0), append=False)
+    for item in items:
+        if item.nodeid.startswith(SLOW_SUITES):
+            item.add_marker(pytest.mark.slow)
+        if STRESS_SEED is not None:
+            item.add_marker(pytest.mark.timeout(0), append=False)
 
 
 def pytest_runtest_setup(item: pytest.Function) -> None:
