@@ -21,14 +21,16 @@ from nervix_ffi.errors import InvalidArgumentError
 #: The domain of a graph that names none.
 DEFAULT_DOMAIN = "test"
 
-_EXTERNAL_KINDS = (
-    *("client", "vhost", "endpoint", "signaling protocol", "placement", "user", "subscription"),
-)
+_EXTERNAL_KINDS = ("client", "vhost", "endpoint", "signaling protocol")
 _SERVER_ONLY_KINDS = (*PROCESSORS, *WIRE_SCHEMAS, "codec", "hash map", "udf")
 
 #: The only statements outside a transaction that a test needs, besides CREATE DOMAIN. The others
 #: are reads, or affect the whole cluster.
 _DOMAIN_VERBS = ("use", "start", "stop", "upload")
+
+#: The values of ``Statement.kind`` for those others that change something.
+_ADMINISTRATIVE_KINDS = ("DOMAIN", "COMMAND", "BACKUP", "RESTORE")
+_ADMINISTRATIVE = "administers the cluster"
 
 #: Dependencies come first.
 _CREATE_ORDER = {"schema": 0, "parametrizer": 1, "branch": 1, "relay": 2, "ingestor": 3}
@@ -50,8 +52,11 @@ class PartialGraphWarning(UserWarning):
         self.omitted = omitted
 
     def __str__(self) -> str:
-        parts = ", ".join(f"{part} ({reason})" for part, reason in self.omitted.items())
-        return f"these parts of the graph do not run in this test: {parts}"
+        by_reason: dict[str, list[str]] = {}
+        for part, reason in self.omitted.items():
+            by_reason.setdefault(reason, []).append(part)
+        groups = (f"{', '.join(parts)} ({reason})" for reason, parts in by_reason.items())
+        return f"these parts of the graph do not run in this test: {'; '.join(groups)}"
 
 
 class IsolatedGraph:
@@ -92,6 +97,16 @@ class IsolatedGraph:
         """Record a part that does not run."""
         self._omitted.setdefault(f"{head.kind} {head.name}", reason)
 
+    def omit_statement(self, outline: Outline, reason: str) -> None:
+        """Record a statement by its model, or else by its first words."""
+        if outline.head.kind == "domain":
+            self.omit_change(outline.head, reason)
+        elif outline.head.kind:
+            self.omit(outline.head, reason)
+        else:
+            words = (word.upper() for word in outline.words[:2] if word.isalpha())
+            self._omitted[" ".join(words)] = reason
+
     def omit_change(self, head: Head, reason: str) -> None:
         """Record a statement or clause that is not applied to a part that does run."""
         self._omitted[str(head)] = reason
@@ -101,7 +116,7 @@ class IsolatedGraph:
         return f"{head.kind} {head.name}" in self._omitted
 
     def mentions_omitted(self, outline: Outline) -> bool:
-        """Return whether a statement names an ingestor or emitter that does not run."""
+        """Return whether a statement names a model that does not run."""
         return any(f"{kind} {name}" in self._omitted for kind, name in pairwise(outline.words))
 
     def warn(self) -> None:
@@ -142,9 +157,11 @@ class IsolatedGraph:
                 self._started.add(domain)
             elif head.verb == "upload":
                 text = self._locate_upload(outline)
-        elif self._loopback and is_check(outline):
+        elif self._loopback and (is_check(outline) or _node_checks_head(statement, head)):
             domain = self.domain or next(reversed(self.domains), None)
         else:
+            if statement.kind in _ADMINISTRATIVE_KINDS:
+                self.omit_statement(outline, _ADMINISTRATIVE)
             return
         self.stages.append(Stage(domain, [replace(statement, text=text)], transactional=False))
 
@@ -186,17 +203,14 @@ class IsolatedGraph:
     def _adapt(self, statement: Statement, outline: Outline) -> str | None:
         """Return the text to run instead of a model statement, or None to leave it out."""
         head = outline.head
-        if self._loopback and is_check(outline):
+        if self._loopback and (is_check(outline) or _node_checks_head(statement, head)):
             return statement.text
         if _is_misspelt_endpoint(outline):
             raise InvalidArgumentError(
                 f"{statement}: expected CLIENT PRODUCER INGESTOR or CLIENT CONSUMER EMITTER"
             )
-        if head.kind in _EXTERNAL_KINDS or outline.words[:2] == ["set", "labels"]:
-            return None
-        if self._loopback and (head.kind in _SERVER_ONLY_KINDS or head.verb in ("rebind", "reset")):
-            if head.kind in PROCESSORS:
-                self.omit(head, "needs a Nervix server")
+        if reason := self._reason_to_omit(outline):
+            self.omit_statement(outline, reason)
             return None
         if head.kind not in ("ingestor", "emitter"):
             return statement.text
@@ -213,6 +227,17 @@ class IsolatedGraph:
         if head.kind == "ingestor":
             return self._convert_ingestor(statement, outline)
         self.omit(head, "writes to an external system")
+        return None
+
+    def _reason_to_omit(self, outline: Outline) -> str | None:
+        """Return why no statement of this kind can run, or None if it can."""
+        head = outline.head
+        if head.kind in _EXTERNAL_KINDS:
+            return "serves a connector"
+        if head.kind == "placement" or outline.words[:2] == ["set", "labels"]:
+            return _ADMINISTRATIVE
+        if self._loopback and head.kind in _SERVER_ONLY_KINDS:
+            return "needs a Nervix server"
         return None
 
     def _convert_ingestor(self, statement: Statement, outline: Outline) -> str | None:
@@ -253,6 +278,11 @@ def is_check(outline: Outline) -> bool:
     if head.verb in ("show", "describe"):
         return not outline.words[1].startswith("transaction")
     return head[:2] in (("create", "subscription"), ("drop", "domain"))
+
+
+def _node_checks_head(statement: Statement, head: Head) -> bool:
+    """Return whether only the node can tell a statement that it lacks from a misspelt one."""
+    return not head.kind and statement.kind in ("", "DOMAIN", "COMMAND")
 
 
 def _creation_rank(model: tuple[Statement, Outline]) -> int:

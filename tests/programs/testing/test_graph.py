@@ -29,12 +29,13 @@ CREATE KAFKA TOPIC INGESTOR joined {SOURCE}
 CREATE RELAY letters SCHEMA letter UNBRANCHED;
 CREATE JAQ JSON CODEC json TO SCHEMA letter WITH JAQ TRANSFORMATIONS ON INGESTION $$.; .$$;
 CREATE SCHEMA letter (body STRING);
+CREATE HASH MAP m KEY body FROM RESOURCE r PATH 'm.jsonl' DECODE USING json;
 CREATE KAFKA CLIENT broker CONFIG {{'sasl.password' = 'secret'}};
 CREATE JUNCTION sort FROM letters UNBRANCHED TO letters INHERIT ALL;
 CREATE FUTURE SINK EMITTER outbox FROM letters TO broker;
 ALTER EMITTER outbox SET FLUSH IMMEDIATE;
 COMMIT;
-BACKUP CLUSTER TO 'all';
+BACKUP CLUSTER TO 'all'; DRAIN NODE n; REBIND RESOURCE r TO VERSION 2;
 CREATE SUBSCRIPTION watch TO letters DROPPING;
 CREATE SUBSCRIPTION odd TO letters WHERE length(body) > 0;
 DESCRIBE RELAY letters; DESCRIBE JUNCTION sort; DESCRIBE INGESTOR joined; SHOW TRANSACTIONS;
@@ -72,6 +73,13 @@ def test_connector_ingestor_takes_a_producer() -> None:
         "ingestor joined",
         "junction sort",
         "emitter outbox",
+        "codec json",
+        "hash map m",
+        "client broker",
+        "user ada",
+        "BACKUP CLUSTER",
+        "DRAIN NODE",
+        "REBIND RESOURCE",
     }
 
 
@@ -90,7 +98,10 @@ def test_server_keeps_processors_but_nothing_external() -> None:
     graph = IsolatedGraph(GRAPH, loopback=False, start=True, suffix="_1")
     texts = [statement.text for stage in graph.stages for statement in stage.statements]
     names = [Outline(text).head.name or text for text in texts]
-    assert names == ["mail_1", "inbox", "joined", "letters", "json", "letter", "sort", "START;"]
+    assert names == [
+        *("mail_1", "inbox", "joined", "letters", "json", "letter", "m", "sort"),
+        *("REBIND RESOURCE r TO VERSION 2;", "START;"),
+    ]
     assert not any("broker" in text for text in texts)
 
 
@@ -110,6 +121,8 @@ def test_server_keeps_processors_but_nothing_external() -> None:
         ("DROPPING", "DROPING"),
         ("DESCRIBE RELAY", "DESCRIBE RELYA"),
         ("USE Mail;", "USE Mail; STRAT;"),
+        ("DRAIN NODE", "DRAN NODE"),
+        ("REBIND RESOURCE", "REBIND RESORCE"),
     ],
 )
 def test_mistakes_are_errors_not_omissions(right: str, wrong: str) -> None:
