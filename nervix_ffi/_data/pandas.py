@@ -9,6 +9,7 @@ from decimal import Decimal
 from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow
+from nervix_ffi._data.validation import validate_column
 from nervix_ffi.errors import DataError
 
 #: pyarrow converts an object column exactly if all its values have one of these types.
@@ -54,6 +55,9 @@ def unwrap_frame(data: Any) -> Any:
         # pyarrow's errors quote the value and lack the row.
         with suppress(ValueError, TypeError, OverflowError, pyarrow.ArrowException):
             return pyarrow.Table.from_pandas(data, preserve_index=False)
+    for name, column in data.items():
+        if getattr(column.dtype, "storage", None) == "pyarrow":  # pandas trusts its offsets.
+            validate_column(column.array.__arrow_array__(), str(name))
     return _iter_rows(data)
 
 

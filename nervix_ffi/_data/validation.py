@@ -34,6 +34,13 @@ def check_sizes(data: Any) -> None:
             check_sizes(batch)
 
 
+def validate_column(column: Any, name: str) -> None:
+    """Check all values of a pyarrow array, before Python code reads them."""
+    if not _is_valid(column):
+        row = _find_invalid_row(column) if _is_valid(column, full=False) else None
+        raise DataError(_MALFORMED, row=row, column=name)
+
+
 def validate_batches(batches: Iterable[Any], file: str | None, first_row: int) -> Iterator[Any]:
     """Check all values of each record batch before yielding it."""
     validated: dict[int, Any] = {}

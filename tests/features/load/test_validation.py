@@ -9,6 +9,7 @@ from decimal import Decimal
 from functools import cache
 from typing import Any
 
+import pandas
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -88,6 +89,28 @@ def test_wrong_offset_at_a_chunk_boundary_is_refused() -> None:
     with pytest.raises(DataError) as caught:
         Batch.from_data(Schema("n BYTES, m I64"), table)
     assert (caught.value.row, caught.value.column) == (None, "n"), "the core must not read it"
+
+
+@pytest.mark.parametrize("rows", [10, 20])
+def test_pandas_does_not_read_past_a_wrong_offset(rows: int) -> None:
+    column = pa.ipc.open_file(damaged_file(500)).get_batch(0)["n"][:rows]
+    mixed = [1] * (rows - 1) + [2.0]  # Makes the frame go row by row.
+    frame = pandas.DataFrame(
+        {"n": pandas.arrays.ArrowExtensionArray(column), "m": pandas.Series(mixed, dtype=object)}
+    )
+    with pytest.raises(DataError) as caught:
+        Batch.from_data(Schema("n BYTES, m F64"), frame)
+    assert caught.value.column == "n"
+
+
+@pytest.mark.parametrize("ends", [(900, 2, 13), (5, 3, 13), (5, 5, 13), (5, -9, 13), (5, 99, 13)])
+def test_run_ends_must_increase(ends: tuple[int, ...]) -> None:
+    runs = pa.RunEndEncodedArray.from_arrays(pa.array([5, 9, 13], pa.int32()), [1, 2, 3])
+    content = write(pa.table({"n": runs}), "arrows")
+    content = content.replace(struct.pack("<3i", 5, 9, 13), struct.pack("<3i", *ends))
+    with pytest.raises(DataError) as caught:
+        Batch.from_data(Schema("n I64"), pa.ipc.open_stream(content))
+    assert caught.value.column == "n"
 
 
 def test_consumed_schema_capsule_is_refused() -> None:

@@ -198,7 +198,11 @@ impl<'a> Slot<'a> {
                 .get(ends.offset()..)?
                 .get(..ends.len())?;
             let run = ends.partition_point(|end| end.to_usize() <= Some(position));
-            (run < ends.len()).then_some(run)
+            // Checking all the ends for every slice would take quadratic time. If they are out of
+            // order, some row's search stops next to the fault.
+            let nearby = ends.get(run.saturating_sub(2)..ends.len().min(run + 2))?;
+            let is_ordered = nearby.is_sorted_by(|one, next| one.to_usize() < next.to_usize());
+            (run < ends.len() && is_ordered).then_some(run)
         }
         let ends = self.array.child_data().first()?;
         match ends.data_type() {
