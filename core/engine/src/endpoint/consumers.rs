@@ -40,6 +40,8 @@ pub(super) struct Consumer {
     backoff: Backoff,
     ready: VecDeque<Delivery>,
     ready_bytes: usize,
+    /// The buffer has overflowed since the host last took a delivery, so no read is sent.
+    overflowed: bool,
     pub(super) waiting: VecDeque<CallId>,
     /// An interruption that has yet to be reported to a caller.
     interrupted: Option<String>,
@@ -82,6 +84,7 @@ impl Consumer {
         self.reads = 0;
         self.ready.clear();
         self.ready_bytes = 0;
+        self.overflowed = false;
     }
 
     /// Gives buffered deliveries to waiting calls, both in order.
@@ -89,7 +92,28 @@ impl Consumer {
         let count = self.waiting.len().min(self.ready.len());
         for (call, delivery) in self.waiting.drain(..count).zip(self.ready.drain(..count)) {
             self.ready_bytes = self.ready_bytes.saturating_sub(delivery.batch.len());
+            self.overflowed = false;
             cx.finish(call, Ok(CallResult::Delivery(delivery)));
+        }
+    }
+
+    /// Keeps the buffer within the byte credit. A server assigns no more than that at a time, so
+    /// the oldest attempts of a larger buffer have expired, and their batches are redelivered.
+    fn discard_expired(&mut self, cx: &mut Context, contract: &Contract) {
+        let bytes = usize::try_from(contract.bytes).unwrap_or(usize::MAX);
+        while self.ready_bytes > bytes && self.ready.len() > 1 {
+            let expired = self
+                .ready
+                .pop_front()
+                .map_or(0, |oldest| oldest.batch.len());
+            self.ready_bytes = self.ready_bytes.saturating_sub(expired);
+            if !std::mem::replace(&mut self.overflowed, true) {
+                cx.log.warn(format!(
+                    "consumer {}.{}: unread batches exceeded the emitter's ACK TIMEOUT and are \
+                     redelivered. Lower the consumer's credit, or close it if nothing reads it",
+                    contract.domain, contract.endpoint
+                ));
+            }
         }
     }
 
@@ -99,10 +123,7 @@ impl Consumer {
         let batches = usize::try_from(contract.batches)
             .unwrap_or(usize::MAX)
             .max(1);
-        let bytes = usize::try_from(contract.bytes).unwrap_or(usize::MAX);
-        self.reads + self.ready.len() < batches
-            && self.ready_bytes <= bytes
-            && unconfirmed_acks <= batches
+        self.reads + self.ready.len() < batches && !self.overflowed && unconfirmed_acks <= batches
     }
 }
 
@@ -194,6 +215,7 @@ impl Endpoints {
         // A delivery on any other attachment, or on one that is closing, is revoked (EC-6).
         let Some(Endpoint {
             side: Side::Consumer(consumer),
+            contract,
             ..
         }) = self
             .by_id
@@ -221,6 +243,7 @@ impl Endpoints {
                         execution_now: batch.execution_now_unix_nanos,
                     });
                     consumer.serve_calls(cx);
+                    consumer.discard_expired(cx, contract);
                 }
                 ReadEmitterDisposition::EmitterConsumerEnded => {
                     self.on_detached(cx, id, "the server ended the consumer's attachment", false);

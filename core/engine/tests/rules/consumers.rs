@@ -985,6 +985,44 @@ fn reads_and_buffer_stay_within_credit() {
     }
 }
 
+// rule: EC-2
+#[test]
+fn expired_attempts_do_not_exceed_byte_credit() {
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.open(Role::Consumer, "e");
+    let (open_id, _) = harness.expect_open_emitter(conn);
+    let size = content(1).len() as u64;
+    let opened = EmitterOpened {
+        granted_batches: 4,
+        granted_bytes: 2 * size,
+        max_batch_bytes: size,
+        ..emitter("d", "e")
+    };
+    harness.reply(conn, open_id, consumer_opened(opened));
+    let consumer = harness.endpoint(call);
+    let first = harness.call(Call::NextDelivery(consumer));
+    // Attempts expire and are assigned again, so the server answers every read.
+    let mut answered = 0;
+    let mut reads = expect_reads(&mut harness, conn);
+    while !reads.is_empty() {
+        for read in reads {
+            answered += 1;
+            harness.reply(conn, read, delivery(answered, answered));
+        }
+        reads = expect_reads(&mut harness, conn);
+        assert!(answered <= 5);
+    }
+    assert_eq!(harness.delivery(first).identity, id_bytes(1));
+    let records = harness.engine.take_records();
+    let warnings = records.iter().filter(|r| r.message.contains("unread"));
+    assert_eq!(warnings.count(), 1);
+    for identity in [4, 5] {
+        let call = harness.call(Call::NextDelivery(consumer));
+        assert!(!expect_reads(&mut harness, conn).is_empty());
+        assert_eq!(harness.delivery(call).identity, id_bytes(identity));
+    }
+}
+
 // rule: EC-2, C-6
 #[test]
 fn reads_leave_slots_for_other_requests() {
