@@ -1,6 +1,7 @@
 //! Server addresses (T-2).
 
 use std::fmt;
+use std::net::IpAddr;
 
 /// The port used when an address has none.
 pub const DEFAULT_PORT: u16 = 47391;
@@ -97,6 +98,13 @@ impl Origin {
     /// Returns whether `other` is allowed as a redirect or seed. Downgrades to http are not.
     pub fn allows_redirect_to(&self, other: &Origin) -> bool {
         other.secure || !self.secure
+    }
+
+    /// Returns whether a request to it leaves this machine without encryption.
+    pub fn is_cleartext_remote(&self) -> bool {
+        let is_local =
+            self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        !self.secure && !is_local
     }
 
     /// `host:port`, with brackets around an IPv6 address.

@@ -375,6 +375,21 @@ def test_redirect_never_downgrades(
     assert counts(node)["connections"]["opened"] == 0
 
 
+@pytest.mark.parametrize(
+    ("host", "password", "warnings"),
+    [("0.0.0.0", "secret", 1), ("0.0.0.0", None, 0), ("127.0.0.1", "secret", 0)],
+)
+def test_redirect_that_exposes_password_warns_once(
+    host: str, password: str | None, warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    with LoopbackNode(password=password) as node, node.connect() as session:
+        # 0.0.0.0 is not a loopback address, yet nothing sent to it leaves the machine.
+        uri = node.uri.replace("127.0.0.1", host)
+        node.control("disposition", disposition="LeaderRedirect", leader="b", grpc_uri=uri, count=2)
+        session.execute("CREATE UNPACED DOMAIN moved;", timeout=TIMEOUT_S)
+    assert caplog.text.count("without encryption") == warnings
+
+
 @pytest.mark.rule("T-2", "D-1")
 def test_redirect_to_tls_uses_ca_file(
     secure: LoopbackNode,
