@@ -217,12 +217,12 @@ class LoopbackNode:
             if feature and head.verb == "alter" and head.kind:
                 graph.omit_change(head, f"{lacks}, and keeps the original definition")
                 return
-            if feature and " ".join(outline.words).startswith(feature.lower()):
-                graph.omit_statement(outline, "needs a Nervix server")
-                return
             if feature and head.verb == "start":
                 graph.omit_change(head, f"{lacks}, and starts now at the normal rate")
                 self._load(graph, replace(statement, text="START;"), domain)
+                return
+            if feature and " ".join(outline.words).startswith(feature.lower()):
+                graph.omit_statement(outline, "needs a Nervix server")
                 return
             location = f"{graph.file or 'load'}:{statement.line}"
             reason = redact(str(error), statement.text)
