@@ -9,9 +9,14 @@ from typing import Any, NamedTuple
 
 from nervix_ffi._ffi import ffi, lib
 
-_pack, _split, _zip = (
+_pack, _split, _mask, _zip = (
     ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object)(int(ffi.cast("uintptr_t", address)))
-    for address in (lib.nervix_cells_pack(), lib.nervix_cells_split(), lib.nervix_cells_zip())
+    for address in (
+        lib.nervix_cells_pack(),
+        lib.nervix_cells_split(),
+        lib.nervix_cells_mask(),
+        lib.nervix_cells_zip(),
+    )
 )
 
 
@@ -47,6 +52,11 @@ def split_cells(data: bytes, offsets: bytes, decode: bool) -> list[Any]:
     """Split joined bytes at 64-bit offsets, and optionally decode each part as UTF-8."""
     cells: list[Any] = _split((data, offsets, decode))
     return cells
+
+
+def mask_cells(cells: list[Any], states: bytes, redacted: object) -> None:
+    """Replace each cell whose CellState is not VALUE with None or ``redacted``."""
+    _mask((cells, states, redacted))
 
 
 def zip_cells(

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from nervix_ffi._data.cells import split_cells, zip_cells
+from nervix_ffi._data.cells import mask_cells, split_cells, zip_cells
 from nervix_ffi._data.fields import Field
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.library import ffi
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._util.times import Duration, Timestamp
-from nervix_ffi.enums import CellState, Type
+from nervix_ffi.enums import Type
 from nervix_ffi.errors import TypeMismatchError, UnsupportedError
 
 if TYPE_CHECKING:
@@ -89,15 +89,8 @@ class Column:
             cells = _split_at(
                 cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist()
             )
-        states = self.states.tobytes()
-        present = int(CellState.VALUE)
-        if states.count(present) == len(states):
-            return cells
-        null = int(CellState.NULL)
-        return [
-            cell if state == present else None if state == null else REDACTED
-            for cell, state in zip(cells, states)
-        ]
+        mask_cells(cells, self.states.tobytes(), REDACTED)
+        return cells
 
     def _innermost(self) -> list[Any]:
         kind = self.field.levels[-1].type

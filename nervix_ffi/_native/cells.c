@@ -135,6 +135,19 @@ static PyObject *cells_split(PyObject *arguments) {
   return cells;
 }
 
+static PyObject *cells_mask(PyObject *arguments) {
+  PyObject *cells, *states, *redacted;
+  if (!PyArg_ParseTuple(arguments, "O!SO", &PyList_Type, &cells, &states, &redacted)) return NULL;
+  const char *state = PyBytes_AsString(states);
+  for (Py_ssize_t index = 0, count = PyBytes_Size(states); index < count; index++) {
+    if (state[index] == NX_CELL_VALUE) continue;
+    PyObject *cell = state[index] == NX_CELL_NULL ? Py_None : redacted;
+    Py_INCREF(cell);
+    if (PyList_SetItem(cells, index, cell) < 0) return NULL;
+  }
+  return Py_BuildValue("");
+}
+
 static PyObject *cells_zip(PyObject *arguments) {
   PyObject *names, *columns;
   Py_ssize_t count;
@@ -160,4 +173,5 @@ static PyObject *cells_zip(PyObject *arguments) {
 
 void *nervix_cells_pack(void) { return (void *)cells_pack; }
 void *nervix_cells_split(void) { return (void *)cells_split; }
+void *nervix_cells_mask(void) { return (void *)cells_mask; }
 void *nervix_cells_zip(void) { return (void *)cells_zip; }

@@ -46,6 +46,7 @@ void *nervix_rows_setup(void);
 /* The addresses of the functions in cells.c. */
 void *nervix_cells_pack(void);
 void *nervix_cells_split(void);
+void *nervix_cells_mask(void);
 void *nervix_cells_zip(void);
 /* The address of the function in packer.c. */
 void *nervix_packer_new(void);

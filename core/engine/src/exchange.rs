@@ -135,6 +135,10 @@ pub(crate) struct Exchange {
     /// The requests that count toward the limit. Searches use this, because there may be any number
     /// of batches.
     limited: BTreeSet<u64>,
+    /// The requests that can time out, by the time at which they were sent.
+    timed: BTreeSet<(Instant, u64)>,
+    /// The ID of the latest probe.
+    probe: Option<u64>,
     /// The total size of partial replies.
     reassembly_bytes: usize,
     /// Abandoned requests that the server still counts as in flight (C-6).
@@ -173,6 +177,8 @@ impl Exchange {
             superseded: false,
             pending: BTreeMap::new(),
             limited: BTreeSet::new(),
+            timed: BTreeSet::new(),
+            probe: None,
             reassembly_bytes: 0,
             abandoned: BTreeSet::new(),
         }
@@ -208,6 +214,12 @@ impl Exchange {
         self.sent_bytes = self.sent_bytes.saturating_add(frame.size());
         if purpose.counts_toward_limit() {
             self.limited.insert(id);
+        }
+        if !purpose.is_exempt_from_timeout() {
+            self.timed.insert((now, id));
+        }
+        if purpose == PendingRequest::Probe {
+            self.probe = Some(id);
         }
         self.pending.insert(
             id,
@@ -272,6 +284,9 @@ impl Exchange {
         let body = match reply.body {
             // A progress report only restarts the timeout (C-12).
             body @ ReplyBody::RequestProgress => {
+                if self.timed.remove(&(pending.sent, id)) {
+                    self.timed.insert((now, id));
+                }
                 pending.sent = now;
                 return Ok(Some((pending.purpose.clone(), body)));
             }
@@ -324,6 +339,7 @@ impl Exchange {
     pub(crate) fn remove_request(&mut self, id: u64) {
         self.limited.remove(&id);
         if let Some(pending) = self.pending.remove(&id) {
+            self.timed.remove(&(pending.sent, id));
             self.served_host |= pending.purpose.is_host_initiated();
         }
     }
@@ -358,10 +374,11 @@ impl Exchange {
 
     /// When the oldest request in flight was sent.
     pub(crate) fn oldest_sent_at(&self) -> Option<Instant> {
-        self.limited()
-            .filter(|(_, pending)| !pending.purpose.is_exempt_from_timeout())
-            .map(|(_, pending)| pending.sent)
-            .min()
+        self.timed.first().map(|(sent, _)| *sent)
+    }
+
+    pub(crate) fn is_probing(&self) -> bool {
+        self.probe.is_some_and(|id| self.pending.contains_key(&id))
     }
 
     pub(crate) fn in_flight(&self) -> impl Iterator<Item = PendingRequest> + '_ {
@@ -384,6 +401,7 @@ impl Exchange {
             }
             is_retained
         });
+        self.timed.retain(|(_, id)| self.pending.contains_key(id));
     }
 }
 

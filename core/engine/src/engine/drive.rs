@@ -286,10 +286,7 @@ impl Engine {
             .exchanges
             .values()
             .filter(|exchange| exchange.last_received + self.config.request_timeout <= now.mono)
-            .filter(|exchange| {
-                self.needs_probing(exchange.conn)
-                    && exchange.find_request(&PendingRequest::Probe).is_none()
-            })
+            .filter(|exchange| self.needs_probing(exchange.conn) && !exchange.is_probing())
             .map(|exchange| exchange.conn)
             .collect();
         for conn in silent {

@@ -477,7 +477,8 @@ impl EmitterState {
                 let is_selected = selected_rows.next_if_eq(row).is_some();
                 !is_selected && !failures.contains_key(row)
             });
-            ledger.acknowledge(moment.now, &select_origins(origins, left_out));
+            let left_out: Vec<usize> = left_out.collect();
+            ledger.acknowledge(moment.now, &select_origins(origins, &left_out));
         }
         let mut written = Vec::new();
         write(
@@ -495,12 +496,7 @@ impl EmitterState {
                     .then(|| arrays::select(&input, &rows))
                     .transpose()
                     .map_err(text)?;
-                Ok((
-                    stream,
-                    select_origins(origins, rows.iter().copied()),
-                    rows.len(),
-                    source,
-                ))
+                Ok((stream, select_origins(origins, &rows), rows.len(), source))
             })
             .collect::<Result<Vec<_>, String>>()?;
         let failed = Failed {

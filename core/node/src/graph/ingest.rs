@@ -257,7 +257,7 @@ impl RouteState {
             };
             let rows = arrays::select(&output, &group.rows).map_err(|error| error.to_string())?;
             ledger.add_shares(&[origin], 1);
-            let times = group.rows.iter().filter_map(|row| times.get(*row).copied());
+            let times = group.rows.iter().map_while(|row| times.get(*row).copied());
             self.buffer(rows, times.collect(), group.key, origin, moment, outbox);
         }
         let failed = Failed {

@@ -57,27 +57,15 @@ pub(crate) fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Ve
 }
 
 /// Returns the origins of the given ascending row indices.
-pub(crate) fn select_origins(
-    origins: &[Origin],
-    rows: impl IntoIterator<Item = usize>,
-) -> Vec<Origin> {
+pub(crate) fn select_origins(origins: &[Origin], rows: &[usize]) -> Vec<Origin> {
     let mut selected = Vec::new();
-    let mut runs = origins.iter();
-    let (mut run, mut end) = (runs.next(), 0);
-    if let Some(first) = run {
-        end = first.rows;
-    }
-    for row in rows {
-        while row >= end {
-            run = runs.next();
-            match run {
-                Some(next) => end += next.rows,
-                None => return selected,
-            }
-        }
-        if let Some(run) = run {
-            push_origin(&mut selected, Origin { rows: 1, ..*run });
-        }
+    let mut end = 0;
+    let mut taken = 0;
+    for origin in origins {
+        end += origin.rows;
+        let rows = rows.partition_point(|row| *row < end) - taken;
+        taken += rows;
+        push_origin(&mut selected, Origin { rows, ..*origin });
     }
     selected
 }

@@ -193,6 +193,9 @@ pub(crate) fn filter_rows(
     message: &[Column<'_>],
     failures: &mut Failures,
 ) -> Vec<usize> {
+    if filter.is_none() && failures.is_empty() {
+        return (0..reads.input.num_rows()).collect();
+    }
     let mut selected = Vec::with_capacity(reads.input.num_rows());
     for row in 0..reads.input.num_rows() {
         if failures.contains_key(&row) {

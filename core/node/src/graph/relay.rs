@@ -178,7 +178,8 @@ pub(crate) fn fail_rows(
     let Some(first) = failed.failures.values().next() else {
         return;
     };
-    let origins = select_origins(failed.origins, failed.failures.keys().copied());
+    let failed_rows: Vec<usize> = failed.failures.keys().copied().collect();
+    let origins = select_origins(failed.origins, &failed_rows);
     match policy {
         ErrorPolicy::Log(node) => {
             ledger.log(node, first.code, failed.failures.len(), &first.message);
@@ -194,7 +195,7 @@ pub(crate) fn fail_rows(
                 // Reject rows whose error row could not be built, and acknowledge the rest.
                 let (mut refused, mut acknowledged) = (Vec::new(), Vec::new());
                 for (index, row) in failed.failures.keys().enumerate() {
-                    let origin = select_origins(failed.origins, [*row]);
+                    let origin = select_origins(failed.origins, &[*row]);
                     let destination = if lost.contains_key(&index) {
                         &mut refused
                     } else {
