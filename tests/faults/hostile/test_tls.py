@@ -266,12 +266,13 @@ def test_invalid_ca_file_fails_before_connecting(
         assert str(path) in str(caught.value), name
         assert_safe_message(caught.value)
     with pytest.raises(nervix_ffi.InvalidArgumentError):
-        connect(secure, ca_file="", **CREDENTIALS)
-    with pytest.raises(nervix_ffi.InvalidArgumentError):
         connect(secure, ca_file="a\0b", **CREDENTIALS)
     with pytest.raises(TypeError):
         connect(secure, ca_file=3, **CREDENTIALS)
     assert counts(secure)["connections"]["opened"] == 0
+    # An empty path selects the system's certificates. It does not turn verification off.
+    with pytest.raises(nervix_ffi.ConnectError, match="system"):
+        connect(secure, ca_file="", **CREDENTIALS)
 
 
 # ---- protocol mismatches
@@ -391,7 +392,7 @@ def test_redirect_that_exposes_password_warns_once(
 
 
 @pytest.mark.rule("T-2", "D-1")
-def test_redirect_to_tls_uses_ca_file(
+def test_redirect_to_tls_verifies_the_certificate(
     secure: LoopbackNode,
     node: LoopbackNode,
     ca: CertificateAuthority,
@@ -399,14 +400,15 @@ def test_redirect_to_tls_uses_ca_file(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     redirect = {"disposition": "LeaderRedirect", "leader": "elsewhere", "grpc_uri": secure.uri}
-    monkeypatch.setenv("NERVIX_CA_FILE", str(ca.file))
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca.file))
     with connect(node, **CREDENTIALS) as session:
         node.control("disposition", **redirect)
         outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         assert count_executions(secure, outcome.reference) == 1
         assert count_executions(node, outcome.reference) == 0
     before = counts(secure)["sessions"]["opened"]
-    monkeypatch.setenv("NERVIX_CA_FILE", str(other_ca.file))
+    monkeypatch.setenv("SSL_CERT_FILE", str(other_ca.file))
     with connect(node, retry_timeout=RETRY_TIMEOUT_S, **CREDENTIALS) as session:
         node.control("disposition", **redirect, count=1000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
