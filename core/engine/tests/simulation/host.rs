@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use nervix_engine::{
-    Call, CallId, CallResult, Connection, Decision, Delivery, Disposition, Error, ErrorKind, Event,
-    EventKind, ExecutionId, Outcome, PrepareOptions, Role, Stop, SubscriptionId,
+    Awaited, Call, CallId, CallResult, Connection, Decision, Delivery, Disposition, Error,
+    ErrorKind, Event, EventKind, ExecutionId, Outcome, PrepareOptions, Role, Stop, SubscriptionId,
 };
 use nervix_wire::types::{TransactionState, TransactionStatus};
 use nervix_wire::CellRef;
@@ -74,6 +74,9 @@ pub(crate) enum Action {
     Suggest(String),
     Open(Role, String),
     Submit(usize, Bytes),
+    /// Submits the ledger's batch at the second index.
+    SubmitTicket(usize, usize),
+    Await(Awaited),
     /// Writes a row with the writer at this index.
     Write(usize, Bytes),
     Rejoin(usize, u64),
@@ -92,6 +95,8 @@ impl Action {
                 | Action::ReaderOf(..)
                 | Action::ClockReader
                 | Action::Submit(..)
+                | Action::SubmitTicket(..)
+                | Action::Await(_)
                 | Action::Write(..)
                 | Action::Rejoin(..)
                 | Action::Next(_)

@@ -19,6 +19,7 @@ mod clocks;
 mod cluster;
 mod endpoints;
 mod host;
+mod ledger;
 mod transactions;
 mod workers;
 mod world;

@@ -205,6 +205,11 @@ impl World {
                 content(self.workers.serial),
             );
         }
+        if !producers.is_empty() && self.rng.chance(40.0) {
+            let handle = producers[self.rng.index(producers.len())];
+            let batch = self.content();
+            return self.use_ledger(handle, batch);
+        }
         match self.rng.within(0, 100) {
             0..=14 => {
                 let (role, prefix) = if self.rng.chance(50.0) {
@@ -279,6 +284,7 @@ impl World {
     fn free(&mut self, handle: usize) {
         let waits = self.any_waiting(|action| match action {
             Action::Submit(target, _)
+            | Action::SubmitTicket(target, _)
             | Action::Rejoin(target, _)
             | Action::Next(target)
             | Action::Settle(target, ..)
@@ -354,6 +360,11 @@ impl World {
                 },
             ),
             Action::Submit(handle, batch) => Call::Submit(id(handle), batch.clone()),
+            Action::SubmitTicket(handle, index) => {
+                let (batch, ticket) = self.ticket(*index);
+                Call::SubmitTicket(id(handle), batch, ticket)
+            }
+            Action::Await(awaited) => Call::Await(self.ledger().id, *awaited),
             Action::Write(index, row) => write(self.writers[*index].id, row),
             Action::Rejoin(handle, submission) => Call::Rejoin(id(handle), *submission),
             Action::Next(handle) => Call::NextDelivery(id(handle)),
@@ -512,11 +523,24 @@ impl World {
                     ),
                 "{error:?}"
             ),
+            (Action::SubmitTicket(_, index), Ok(CallResult::Submitted(identity))) => {
+                self.ticket_done(index, Some(identity));
+            }
+            (Action::SubmitTicket(handle, index), Err(error)) => {
+                self.ticket_done(index, None);
+                self.workers.handles[handle].is_ended |= error.kind == ErrorKind::ReopenRequired;
+            }
+            (Action::Await(awaited), Ok(CallResult::Ready)) => self.await_done(awaited),
+            (Action::Await(_), Err(error)) => assert!(may_fail, "{error:?}"),
             (Action::Write(index, row), result) => self.write_done(index, &row, result, may_fail),
             (Action::Close(_), Ok(CallResult::Closed)) => {}
             (Action::Close(_), Err(error)) => assert!(may_fail, "{error:?}"),
             (action, result) => panic!("{action:?} ends with {result:?}"),
         }
+    }
+
+    pub(crate) fn was_sent(&self, batch: &Bytes) -> bool {
+        self.workers.sent.contains_key(batch)
     }
 
     /// Compares an outcome with the server's last reply, or the lack of one.
@@ -580,6 +604,7 @@ impl World {
         });
         self.take_outcomes();
         self.check_writers();
+        self.check_ledger();
         for handle in self.live(Role::Producer) {
             let mut calls = Vec::new();
             for _ in 0..self.workers.handles[handle].batches {
@@ -633,7 +658,7 @@ impl World {
                 all.extend(handle.submissions.keys().map(|id| (index, *id)));
             }
             let submits = self.any_waiting(|action| matches!(action, Action::Submit(..)));
-            if !self.writers_are_busy() && all.is_empty() && !submits {
+            if !self.writers_are_busy() && !self.ledger_is_busy() && all.is_empty() && !submits {
                 return;
             }
             assert!(self.now < end, "outcomes that never came: {all:?}");

@@ -15,6 +15,7 @@ use crate::common::frames::*;
 use crate::common::invariants::{verb, Invariants};
 use crate::common::{Rng, EPOCH, MS, SEC};
 use crate::host::Host;
+use crate::ledger::Ledger;
 use crate::workers::Workers;
 use crate::writers::Writer;
 
@@ -54,6 +55,7 @@ pub(crate) struct Stats {
     pub refused_commands: u64,
     pub opened: u64,
     pub submitted: u64,
+    pub tickets: u64,
     pub written: u64,
     pub retried: u64,
     pub resolved: u64,
@@ -92,6 +94,7 @@ impl Stats {
         self.refused_commands += other.refused_commands;
         self.opened += other.opened;
         self.submitted += other.submitted;
+        self.tickets += other.tickets;
         self.written += other.written;
         self.retried += other.retried;
         self.resolved += other.resolved;
@@ -169,6 +172,7 @@ pub(crate) struct World {
     pub host: Host,
     pub workers: Workers,
     pub archives: Archives,
+    pub ledger: Option<Ledger>,
     pub writers: Vec<Writer>,
     pub mix: Mix,
     /// When each request was sent, counted over all of them.
@@ -251,6 +255,7 @@ impl World {
             host: Host::default(),
             workers: Workers::default(),
             archives: Archives::default(),
+            ledger: None,
             writers: Vec::new(),
             mix,
             order: HashMap::new(),
