@@ -9,8 +9,8 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable
-from dataclasses import astuple, dataclass, field
+from collections.abc import Callable
+from dataclasses import astuple, dataclass, field, replace
 from functools import cached_property
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -77,6 +77,8 @@ class _Batch:
     identity: int = 0
     outcome: SubmissionOutcome | None = None
     dismissed: bool = False
+    #: Its number among the ledger's failures. Zero if it is not one, or was dismissed.
+    failure: int = 0
 
     @cached_property
     def message(self) -> CData:
@@ -98,13 +100,42 @@ class _Credit:
     rejoined: bool = False
 
 
+@dataclass(frozen=True)
+class _Failures:
+    """Failed batches. Beyond the first ones, they are only counted."""
+
+    counts: RowCounts = field(default_factory=RowCounts)
+    listed: tuple[_Batch, ...] = ()
+    #: An example, in case all the listed ones are dismissed.
+    latest: _Batch | None = None
+
+    def add(self, batch: _Batch, outcome: SubmissionOutcome) -> _Failures:
+        listed = (*self.listed, batch)[:MAX_LISTED]
+        return _Failures(self.counts + RowCounts._of(outcome, 1), listed, batch)
+
+    def remove(self, batch: _Batch) -> _Failures:
+        listed = tuple(other for other in self.listed if other is not batch)
+        return replace(self, counts=self.counts + RowCounts._of(batch.outcome, -1), listed=listed)
+
+    def __len__(self) -> int:
+        return sum(astuple(self.counts))
+
+
 @dataclass(eq=False)
 class _Flush:
     ledger: _Ledger
+    #: The identity of the last batch that it waits for.
     last: int
-    #: The failures so far, and the batches that it waits for.
-    batches: list[_Batch]
-    failures: list[_Batch] = field(default_factory=list)
+    #: The ledger's last failure when the flush was read. It then collects the later ones.
+    read_at: int | None = None
+    listed: list[_Batch] = field(default_factory=list)
+    freed: bool = False
+
+    def answers_for(self, batch: _Batch) -> bool:
+        """Return whether dismissing a failed batch makes no difference to this flush."""
+        if self.read_at is None:
+            return batch.identity <= self.last
+        return batch.failure <= self.read_at
 
 
 class _Ledger:
@@ -112,7 +143,11 @@ class _Ledger:
         self.name = name
         self.last_identity = 0
         self.credit: dict[_Batch, _Credit] = {}
-        self.unreported: dict[_Batch, None] = {}
+        self.last_failure = 0
+        self.last_reported = 0
+        self.unreported = _Failures()
+        #: Each flush has its own failures, so that one cannot hide them from another.
+        self.flushes: dict[_Flush, _Failures] = {}
         self.has_new_failures = False
         self.quiet_until = -math.inf
         #: The submits that wait for credit, in order.
@@ -159,9 +194,29 @@ class _Ledger:
                 group.finished[batch.tag] = None
                 group.rows = rows
         elif not (outcome.completed or batch.dismissed):
-            self.unreported[batch] = None
+            unreported = self.unreported.add(batch, outcome)
+            flushes = {flush: seen.add(batch, outcome) for flush, seen in self.live_flushes()}
+            # No call separates these lines from the last one, so Ctrl-C cannot either.
+            self.unreported = unreported
+            self.flushes = flushes
+            batch.failure = self.last_failure = self.last_failure + 1
             self.has_new_failures = True
         batch.outcome = outcome
+
+    def dismiss(self, batch: _Batch) -> None:
+        batch.dismissed = True
+        if batch.failure:
+            is_reported = batch.failure <= self.last_reported
+            unreported = self.unreported if is_reported else self.unreported.remove(batch)
+            self.flushes = {
+                flush: seen if flush.answers_for(batch) else seen.remove(batch)
+                for flush, seen in self.live_flushes()
+            }
+            self.unreported = unreported
+            batch.failure = 0
+
+    def live_flushes(self) -> list[tuple[_Flush, _Failures]]:
+        return [(flush, seen) for flush, seen in self.flushes.copy().items() if not flush.freed]
 
     def wait(self, ready: Callable[[], object], token: CData, consequence: str) -> CData:
         while True:
@@ -199,10 +254,10 @@ class _Ledger:
         finally:
             credit.rejoined = False
 
-    def warn(self, event: str, in_flight: Iterable[_Batch] = ()) -> None:
+    def warn(self, event: str, in_flight: int = 0) -> None:
         self.has_new_failures = False
-        if batches := [*self.unreported.copy(), *in_flight]:
-            counts = sum((RowCounts._of(batch.outcome, 1) for batch in batches), RowCounts())
+        if self.unreported or in_flight:
+            counts = self.unreported.counts + RowCounts(unknown=in_flight)
             extra = {name: getattr(counts, name) for name in ("not_admitted", "failed", "unknown")}
             logger.warning(
                 "producer %s %s: %d not admitted, %d failed in the graph, %d unknown",
@@ -239,7 +294,7 @@ def nxx_ledger_pending(pointer: CData, after: int, out: CData) -> bool:
     ledger: _Ledger = _get(pointer)
     if not after:
         ledger.collect()
-    batches = [*ledger.in_flight(), *list(ledger.unreported)[:MAX_LISTED]]
+    batches = [*ledger.in_flight(), *ledger.unreported.listed]
     later = [batch for batch in batches if batch.identity > after and not ledger.inherited]
     if later:
         _put(out, min(later, key=lambda batch: batch.identity))
@@ -252,7 +307,7 @@ def nxx_ledger_report(pointer: CData, event: bytes, event_len: int) -> CData:
     with ledger.lock:
         ledger.collect()
         unclaimed = [batch for batch in ledger.in_flight() if not (batch.dismissed or batch.group)]
-    ledger.warn(event.decode(), unclaimed)
+    ledger.warn(event.decode(), len(unclaimed))
     return NULL
 
 
@@ -342,8 +397,7 @@ def nxx_submission_dismiss(submission: CData) -> None:
     batch: _Batch = _get(submission)
     if not batch.ledger.inherited:
         with batch.ledger.lock:
-            batch.dismissed |= batch.outcome is None
-            batch.ledger.unreported.pop(batch, None)
+            batch.ledger.dismiss(batch)
 
 
 @replacement
@@ -399,8 +453,10 @@ def nxx_group_close(pointer: CData) -> CData:
 def nxx_ledger_flush(pointer: CData, out: CData) -> CData:
     ledger: _Ledger = _get(pointer)
     with ledger.lock:
-        batches = [*ledger.unreported, *ledger.in_flight()]
-        return _put(out, _Flush(ledger, ledger.last_identity, batches))
+        flush = _Flush(ledger, ledger.last_identity)
+        _put(out, flush)
+        ledger.flushes = {**dict(ledger.live_flushes()), flush: ledger.unreported}
+    return NULL
 
 
 @replacement
@@ -416,20 +472,21 @@ def nxx_flush_wait(pointer: CData, token: CData) -> CData:
 @replacement
 def nxx_flush_read(pointer: CData, total: CData) -> CData:
     flush: _Flush = _get(pointer)
-    with flush.ledger.lock:
-        failures = {
-            batch
-            for batch in (*flush.batches, *flush.ledger.unreported)
-            if batch.outcome and not (batch.outcome.completed or batch.dismissed or batch.group)
-        }
-    flush.failures = sorted(failures, key=lambda batch: batch.identity)
+    ledger = flush.ledger
+    with ledger.lock:
+        later = _Failures()
+        failures = ledger.flushes[flush]
+        ledger.flushes[flush] = later
+        flush.read_at = ledger.last_failure
+    example = [failures.latest] if failures and failures.latest else []
+    flush.listed = sorted(failures.listed, key=lambda batch: batch.identity) or example
     total[0] = len(failures)
     return NULL
 
 
 @replacement
 def nxx_flush_failure(pointer: CData, index: int, out: CData) -> bool:
-    listed = _get(pointer).failures[:MAX_LISTED]
+    listed = _get(pointer).listed
     if index < len(listed):
         _put(out, listed[index])
     return index < len(listed)
@@ -438,9 +495,11 @@ def nxx_flush_failure(pointer: CData, index: int, out: CData) -> bool:
 @replacement
 def nxx_flush_acknowledge(pointer: CData) -> None:
     flush: _Flush = _get(pointer)
-    with flush.ledger.lock:
-        for batch in flush.failures:
-            flush.ledger.unreported.pop(batch, None)
+    ledger = flush.ledger
+    with ledger.lock:
+        if flush.read_at is not None and flush.read_at > ledger.last_reported:
+            ledger.last_reported = flush.read_at
+            ledger.unreported = ledger.flushes[flush]
 
 
 @replacement
@@ -461,4 +520,5 @@ def nxx_group_free(pointer: CData) -> None:
 
 @replacement
 def nxx_flush_free(pointer: CData) -> None:
+    _get(pointer).freed = True  # A finalizer must not wait for the ledger's lock.
     _free(pointer)

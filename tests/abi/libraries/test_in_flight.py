@@ -141,3 +141,22 @@ def test_next_call_logs_a_failure(
         eventually(lambda: till.send(ROWS) and reports(caplog))
         submission.ignore_failure()
     assert reports(caplog) == [(1, 0)]
+
+
+def test_failures_beyond_the_first_hundred_are_only_counted(
+    nervix: Any, node: LoopbackNode, session: Any
+) -> None:
+    override_reply(node, SUBMIT, "Rejected", count=130)
+    till = session.open_producer("till")
+    batch = till.batch(ROWS)
+    submissions = [till.submit(batch) for _ in range(130)]
+    eventually(lambda: all(submission.done() for submission in submissions))
+    assert till.pending() == submissions[:100]
+    for submission in submissions[:110]:
+        submission.ignore_failure()
+    assert till.pending() == [], "the producer kept the others"
+    with pytest.raises(nervix.errors.ProcessingFailed) as caught:
+        till.flush(timeout=TIMEOUT_S)
+    assert caught.value.count == 20
+    submissions[-1].ignore_failure()
+    till.close(timeout=TIMEOUT_S)
