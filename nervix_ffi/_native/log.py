@@ -18,6 +18,7 @@ from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._util.text import one_line
 from nervix_ffi._util.times import Timestamp
+from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -165,7 +166,11 @@ def _log_at(unix_millis: int, level: int, message: str, extra: dict[str, int] | 
 
 def _handle(record: logging.LogRecord) -> None:
     IN_HANDLER.set(True)
-    logger.handle(record)
+    try:
+        logger.handle(record)
+    except Error:
+        # It would pass for the error of the call that is logging, which may have succeeded.
+        logging.Handler().handleError(record)
 
 
 def open_log(session: CData) -> Log | None:

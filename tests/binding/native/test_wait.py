@@ -186,6 +186,16 @@ def test_log_handler_can_make_calls(node: LoopbackNode, on_log: Any) -> None:
         assert row_ids(readings.next(timeout=TIMEOUT_S)) == [1]
 
 
+def test_error_in_a_log_handler_is_not_the_error_of_the_call(
+    node: LoopbackNode, on_log: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with connect(node) as session:
+        on_log(lambda _: session.next_event(timeout=0))
+        notify(node, "hello")
+        assert session.next_notice(timeout=TIMEOUT_S).message == "hello"
+    assert "DeadlineError" in capsys.readouterr().err
+
+
 def test_interrupted_log_handler_loses_no_other_record(node: LoopbackNode, on_log: Any) -> None:
     messages = []
 
