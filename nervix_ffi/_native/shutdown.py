@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import sys
+import threading
 import weakref
 from contextlib import ExitStack, suppress
 from typing import Any, Protocol
@@ -45,6 +46,13 @@ def exit_flush_timeout(error: BaseException) -> float:
     """Return how long to keep flushing after the error has interrupted ``close``."""
     # A timeout, a token or Ctrl-C asks to end this very flush.
     return 0 if isinstance(error, (Error, KeyboardInterrupt)) else EXIT_FLUSH_TIMEOUT_S
+
+
+def limit(deadline: Deadline) -> Deadline:
+    """Shorten a wait for batches if a finalizer makes it while the interpreter shuts down."""
+    if not sys.is_finalizing():
+        return deadline
+    return Deadline(min(deadline.remaining(), EXIT_FLUSH_TIMEOUT_S), deadline.cancel)
 
 
 def track(owner: object, state: Unfinished) -> weakref.finalize[Any, Any]:
@@ -100,15 +108,30 @@ def _hook_multiprocessing() -> None:
     if util is None or _has_multiprocessing_hook:
         return
 
-    def run_in_child() -> None:
-        if sys.modules["multiprocessing"].parent_process() is not None:
+    def is_child() -> bool:
+        return sys.modules["multiprocessing"].parent_process() is not None
+
+    def run_unless_threads_remain() -> None:
+        others = set(threading.enumerate()) - {threading.current_thread()}
+        if is_child() and all(thread.daemon for thread in others):
             _run()
 
-    def add_finalizer(_: object) -> None:
-        util.Finalize(None, run_in_child, exitpriority=-1)
+    def run_after_threads() -> None:
+        if is_child():
+            try:
+                # The child is about to call this, and has no hook after it. Joining the threads
+                # instead would wait forever for those of an executor.
+                threading._shutdown()  # type: ignore[attr-defined]
+            finally:
+                _run()
 
-    add_finalizer(None)
-    util.register_after_fork(_run, add_finalizer)  # A new child starts with no finalizers.
+    def add_finalizers(_: object) -> None:
+        # Queues close at priority 10, and a callback or a log handler may report through one.
+        util.Finalize(None, run_unless_threads_remain, exitpriority=20)
+        util.Finalize(None, run_after_threads, exitpriority=-1)
+
+    add_finalizers(None)
+    util.register_after_fork(_run, add_finalizers)  # A new child starts with no finalizers.
     _has_multiprocessing_hook = True
 
 

@@ -139,8 +139,8 @@ class Writer(Uncopyable):
     def poll(self, timeout: float | None = 0, *, cancel: CancelToken | None = None) -> int:
         """Deliver the failures that have arrived, or else wait for one.
 
-        Every other call of the writer or its producer delivers them too, and so does an event
-        loop. Call this in a blocking program that would otherwise be idle.
+        Calls that write, send or wait on the writer or its producer deliver them too, and so does
+        an event loop. Call this in a blocking program that would otherwise be idle.
 
         Args:
             timeout: Seconds to wait for a failure. None waits forever.
@@ -256,6 +256,17 @@ class Writer(Uncopyable):
     def _drain(self, flush: Flush, deadline: Deadline) -> None:
         self._reporter.deliver()
         self._wait(flush.pointer, lib.nxx_writer_flush_wait, deadline, True, TOKEN)
+
+    def _drain_for_producer(self, flush: Flush, deadline: Deadline) -> None:
+        """Like ``_drain``, but deliver the failures of the producer's other writers too."""
+
+        def deliver() -> None:
+            self._reporter.deliver()  # If it is closed meanwhile, the producer forgets it.
+            self.producer._deliver()
+
+        deliver()
+        handle = self.producer._ledger.handle(flush.pointer)
+        wait(handle, lib.nxx_writer_flush_wait, deadline, True, TOKEN, between=deliver)
 
     def _close(self, flush: Flush, deadline: Deadline) -> None:
         self._drain(flush, deadline)  # Meanwhile on_failure can still write.

@@ -112,15 +112,17 @@ class Reporter:
         return Flush(self, self._pointer)
 
     def wait(self, deadline: Deadline) -> None:
-        """Block until every row so far has an outcome."""
-        handle = Handle("writer", self.start_flush().pointer)
-        wait(handle, lib.nxx_writer_flush_wait, deadline, False, TOKEN, between=self.deliver)
+        """Block until every row so far has an outcome, and those that its callback writes too."""
+        for _ in range(2):
+            self.deliver()
+            handle = Handle("writer", self.start_flush().pointer)
+            wait(handle, lib.nxx_writer_flush_wait, deadline, False, TOKEN, between=self.deliver)
 
     def report(self, event: str) -> None:
         """If rows are pending or have failed unreported, close the writer and warn."""
         stats = self.stats()
-        if stats.pending:
-            lib.nxx_writer_abort(self._pointer)
+        if stats.pending or lib.nxx_writer_untaken(self._pointer):
+            lib.nxx_writer_abort(self._pointer)  # A callback must not leave more rows.
         if shutdown.started:  # At any other time this is a finalizer, which runs no callbacks.
             self.deliver()
         if lib.nxx_writer_unreported(self._pointer):

@@ -332,7 +332,7 @@ class Producer(Endpoint):
         flush = self._ledger.begin_flush()
         writers = self._flush_writers()
         for writer, rows in writers.items():
-            await writer._drain(rows, deadline)
+            await writer._drain_for_producer(rows, deadline)
         await self._wait(flush, lib.nxx_flush_wait, deadline, TOKEN)
         self._raise_failures(flush, writers)
 
@@ -359,8 +359,8 @@ class Producer(Endpoint):
         writers = self._flush_writers()
         try:
             flush = self._ledger.begin_flush()
-            for writer, rows in writers.items():
-                await writer._drain(rows, deadline)  # Its callback may write to another writer.
+            for writer, rows in writers.items():  # A callback may still write to another writer.
+                await writer._drain_for_producer(rows, deadline)
             for writer, rows in writers.items():
                 await writer._close(rows, deadline)
             await self._drain(deadline)
@@ -405,7 +405,7 @@ class Producer(Endpoint):
     ) -> None:
         """Wait on a submission, a group or a flush. Closing the producer does not end the wait."""
         handle = self._ledger.handle(pointer)
-        await wait(handle, function, deadline, *arguments, between=self._deliver)
+        await wait(handle, function, shutdown.limit(deadline), *arguments, between=self._deliver)
 
     async def _convert(self, data: BatchData | IpcData, cast: bool) -> Batch | IpcData:
         if not is_ipc(data):
@@ -428,6 +428,7 @@ class Producer(Endpoint):
     async def _submit(self, submission: CData, data: Batch | IpcData, deadline: Deadline) -> None:
         """Submit a batch or an IPC stream, waiting for credit and reopening if necessary."""
         self._deliver()
+        deadline = shutdown.limit(deadline)
         if isinstance(data, Batch):
             await self._call(lib.nxx_producer_submit, deadline, submission, data._pointer)
             return

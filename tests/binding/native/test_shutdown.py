@@ -40,6 +40,34 @@ def test_exit_waits_for_a_batch_that_must_be_resent(node: LoopbackNode) -> None:
     assert node.counts()["batches"]["received"] == 4
 
 
+@pytest.mark.parametrize(("failures", "reported"), [(1, False), (9, True)])
+def test_rows_that_a_callback_writes_at_exit_are_sent_or_reported(
+    node: LoopbackNode, failures: int, reported: bool
+) -> None:
+    override_reply(node, "SubmitBatchRequest", "Draining", count=failures)
+    result = run_python(program("binding/exit_late_work"), node.uri, "callback")
+    assert node.counts()["batches"]["received"] >= 2
+    assert ("unfinished rows" in result.stderr) == reported, result.stderr
+
+
+@pytest.mark.parametrize("call", ["submit", "send"])
+def test_finalizer_does_not_hang_the_exit(node: LoopbackNode, call: str) -> None:
+    result = run_python(program("binding/exit_late_work"), node.uri, call)
+    assert (result.returncode, result.stdout) == (0, "DeadlineError\n"), result.stderr
+
+
+@pytest.mark.unix
+def test_child_process_exits_after_its_threads(node: LoopbackNode) -> None:
+    result = run_python(program("binding/exit_late_work"), node.uri, "thread")
+    assert (result.stdout, result.stderr) == ("3 completed\n", "")
+
+
+@pytest.mark.unix
+def test_child_process_reports_before_its_queues_close(node: LoopbackNode) -> None:
+    result = run_python(program("binding/exit_late_work"), node.uri, "queue")
+    assert result.stdout == "1\n", result.stderr
+
+
 @dataclass(eq=False)
 class Stuck:
     """Work that uses up all the time that it is given, and then raises."""

@@ -399,6 +399,20 @@ def test_waiting_call_delivers_a_failure_at_once(node, session, call):
         writer.poll()
 
 
+def test_producer_flush_delivers_for_one_writer_while_it_waits_for_another(node, session):
+    cancel = nervix_ffi.CancelToken(TIMEOUT_S)
+    with session.open_producer("gated") as producer, session.open_consumer("out") as consumer:
+        for _ in range(2):
+            producer.writer(linger=NEVER, on_failure=lambda _: cancel.trigger())
+        first, second = producer._flush_writers()  # In the order in which a flush waits.
+        override_reply(node, SUBMIT, "Draining", nth=2)
+        first.write({"id": 1})
+        second.write({"id": 2})
+        with pytest.raises(errors.CancelledError):
+            producer.flush(cancel=cancel)
+        consumer.next(timeout=TIMEOUT_S).ack()
+
+
 @pytest.mark.parametrize("kind", ["plain", "async"])
 def test_idle_loop_delivers_in_the_context_of_the_writer(node, kind):
     tenant = contextvars.ContextVar("tenant")
