@@ -40,6 +40,9 @@ class Docstrings(griffe.Extension):
             if str(base).startswith("Stream[") and "next" not in obj.members:
                 method = copy.copy(obj.inherited_members["next"].final_target)
                 method.returns = base.slice  # In place of the type variable.
+                method.docstring = griffe.Docstring(
+                    method.docstring.value, parent=method, parser="google"
+                )
                 obj.set_member("next", method)
 
 

@@ -1,4 +1,4 @@
-"""What a writer reports about its rows."""
+"""A writer's failed rows and counts."""
 
 from __future__ import annotations
 

@@ -355,7 +355,7 @@ class LoopbackNode:
             * ``batches``: ``received``, ``resent``, ``forbidden_resends`` and ``contents``.
             * ``published_rows``: the total number of rows published.
             * ``subscriptions``, ``clocks``, ``producers``, ``consumers``, ``outstanding_batches``,
-              ``parked_reads``, ``blocked_publications`` and ``held``: current counts.
+                ``parked_reads``, ``blocked_publications`` and ``held``: current counts.
             * ``violations`` and ``forbidden_in_transaction``: protocol errors by clients.
         """
         return (

@@ -1,4 +1,4 @@
-"""What this package and its loopback node assume about a server's flow control and lifecycle.
+"""The assumptions of this package and its node about a server's flow control and lifecycle.
 
 Check the assumptions on a disposable server with
 ``pytest tests/conformance -m real_server --nervix-server=URL``. A server's clock cannot be stepped,

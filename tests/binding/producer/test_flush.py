@@ -1,4 +1,4 @@
-"""Batches that nobody waits for are flushed, and their failures are logged."""
+"""Batches that no call waits for are flushed, and their failures are logged."""
 
 from __future__ import annotations
 

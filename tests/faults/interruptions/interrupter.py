@@ -46,7 +46,7 @@ class Interrupter:
         self.place: str | None = None
         #: Whether a function was returning at that time.
         self.was_returning = False
-        #: What the call returned, unless it raised.
+        #: The call's result, unless it raised.
         self.results: list[Any] = []
         self.raised = False
 

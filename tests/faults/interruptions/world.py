@@ -93,7 +93,7 @@ class World:
         self._checks: list[Iterator[Any]] = []
         #: The attributes that have been made, in order.
         self.used: list[str] = []
-        #: What the runs of the case returned.
+        #: The results of the case's runs.
         self.results: list[Any] = []
         #: Whether the interruption came in the last instructions of a call.
         self.may_lose_result = False
