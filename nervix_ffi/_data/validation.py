@@ -49,7 +49,11 @@ def validate_batches(batches: Iterable[Any], file: str | None, first_row: int) -
             raise DataError(_MALFORMED, file=file, column=_find_oversized_column(batch))
         previous, validated = validated, {}
         for index, column in enumerate(batch.columns):
-            buffers = _large_child_buffers(column)
+            try:
+                buffers = _large_child_buffers(column)
+            except RecursionError:
+                name = batch.field(index).name
+                raise DataError("the type is nested too deeply", file=file, column=name) from None
             validated |= buffers
             # pyarrow would validate a shared dictionary once per batch, in quadratic time.
             if not previous.keys().isdisjoint(buffers):
