@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-from tests.support import TIMEOUT_S, count_requests, node_with, wait
+from tests.support import TIMEOUT_S, count_requests, eventually, node_with, wait
 from tests.support.endpoints import execute, override_reply
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
@@ -46,7 +46,10 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
         wait(node, parked_reads=1)
         sell(points)
         assert worker.stdout.readline() == f"awarded {points}\n"
-        wait(node, parked_reads=1)
+        eventually(lambda: count_acks() == points)
+
+    def count_acks() -> int:
+        return sum(entry.get("decision") == "Ack" for entry in node.trace()["entries"])
 
     with run_service(node, "worker.py") as worker:
         sell_and_wait(1)

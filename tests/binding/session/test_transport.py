@@ -49,7 +49,7 @@ def test_credentials_accompany_every_session(auth_node: LoopbackNode) -> None:
 @pytest.mark.rule("T-5")
 @pytest.mark.parametrize(
     "credentials",
-    [{}, {"username": "ada", "password": "wrong"}, {"username": "bob", "password": "x"}],
+    [{}, {"username": "ada", "password": "hunter2"}, {"username": "bob", "password": "x"}],
 )
 def test_bad_credentials_are_not_retried(
     auth_node: LoopbackNode, credentials: dict[str, str]
