@@ -31,6 +31,7 @@ ROOT = Path(__file__).resolve().parent.parent
 SLOW_SUITES = (
     "tests/test_rust.py",
     "tests/abi/host/",
+    "tests/abi/libraries/",
     "tests/conformance/probes/",
     "tests/docs/",
     "tests/faults/",
@@ -38,6 +39,7 @@ SLOW_SUITES = (
     "tests/programs/cli/",
     "tests/programs/ray/",
     "tests/programs/test_paced_simulation.py",
+    "tests/programs/verdicts/test_crashes.py",
     "tests/stress/",
 )
 

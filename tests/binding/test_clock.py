@@ -421,6 +421,7 @@ def shared_clock() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
         yield node, session.attach_clock(timeout=TIMEOUT_S)
 
 
+@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("K-4", "B-11")
 @settings(

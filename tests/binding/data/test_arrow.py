@@ -123,6 +123,7 @@ def check_event(case: Case, event: Rows, by_id: dict[int, dict[str, Any]]) -> li
     return ids
 
 
+@pytest.mark.slow
 @pytest.mark.rule("R-3", "R-4", "R-5", "B-4", "B-6")
 @settings(
     max_examples=120,
@@ -169,6 +170,7 @@ def test_rows_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Cas
         assert case.key or seen == list(by_id)
 
 
+@pytest.mark.slow
 @pytest.mark.rule("R-3", "R-5")
 @settings(
     max_examples=60,

@@ -136,6 +136,7 @@ STATEMENTS = st.lists(
 ).map(tuple)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(TEXTS, st.lists(DIAGNOSTICS, max_size=30).map(tuple), STATEMENTS, TEXTS)
 def test_outcome_text_is_bounded_and_escaped(

@@ -28,6 +28,7 @@ from tests.support.transactions import (
 pytestmark = pytest.mark.usefixtures("each_api")
 
 
+@pytest.mark.slow
 @pytest.mark.rule("X-3", "N-2", "N-4")
 @pytest.mark.blocking_only
 def test_command_after_failed_revert(node: LoopbackNode, session: nervix_ffi.Session) -> None:
@@ -66,6 +67,7 @@ def test_domain_is_restored_after_failed_revert(
     assert exists(node, "SCHEMA later")
 
 
+@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3", "N-4")
 @pytest.mark.parametrize("arrived", [True, False])

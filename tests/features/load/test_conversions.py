@@ -102,6 +102,7 @@ def test_conversion_table(case: tuple[Any, ...]) -> None:
         assert actual == ([1, "n"] if expected is REFUSED else [{"n": None}, {"n": expected}])
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.integers(0, 62), st.integers(-1, 1), st.sampled_from([1, -1]))
 def test_integers_convert_exactly_or_are_refused(power: int, step: int, sign: int) -> None:

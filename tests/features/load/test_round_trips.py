@@ -54,6 +54,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", VALUES)
 @settings(PROPERTY, max_examples=12)
 @given(data=st.data(), block=st.integers(1, 60))
@@ -104,6 +105,7 @@ CELLS = [
 ]
 
 
+@pytest.mark.slow
 @PROPERTY
 @given(
     data=st.data(),

@@ -186,6 +186,7 @@ def read_with_pyarrow(content: bytes, suffix: str) -> list[dict[str, Any]]:
     return rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["arrow", "arrows", "parquet"])
 @settings(deadline=None)
 @given(data=st.data())
