@@ -173,6 +173,7 @@ def _end_inherited_polls() -> None:
             waker._replaced.clear()
             signal.set_wakeup_fd(-1)
         ended, other_end = os.pipe()
+        os.write(other_end, b"\0")  # Closing is not enough: gevent defers it until its loop wakes.
         os.dup2(ended, waker.descriptors()[0], inheritable=False)
         os.close(ended)
         os.close(other_end)

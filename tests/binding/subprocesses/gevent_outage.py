@@ -6,6 +6,7 @@ from gevent import monkey
 monkey.patch_all()
 
 import os
+import signal
 
 import gevent
 
@@ -26,7 +27,8 @@ with LoopbackNode(load=SHOP_GRAPH) as node, node.connect() as session:
     waiting = gevent.spawn(wait_in_child_too)
     gevent.sleep(0.01)
     if (child := os.fork()) == 0:
-        waiting.join(TIMEOUT_S)
+        signal.alarm(int(TIMEOUT_S))  # A timer of gevent would wake the wait by itself.
+        waiting.join()
         os._exit(1)
     assert os.waitpid(child, 0)[1] == 0
     waiting.kill()
