@@ -15,7 +15,8 @@ from nervix_ffi._native.settings import DEFAULT_USER, read_settings
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.enums import SubmissionResult
 
-CONNECT_TIMEOUT_S = 10
+#: Below the library's 10 s for one attempt, so that a silent server always gets the same advice.
+CONNECT_TIMEOUT_S = 9
 
 FAILED = 1
 UNREACHABLE = 3

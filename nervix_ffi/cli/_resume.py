@@ -63,6 +63,7 @@ def _print_hint(execution: Execution, domain: str | None) -> None:
         return  # Its transaction is never committed, so it has no effect.
     secrets = "" if query == execution.query else ", with the secrets filled in"
     print_status(f"To recover the outcome safely, run this on the same server{secrets}:")
-    command = ["nervix", "--domain", domain or "", "--reference", token, "-c", query]
+    options = ["--domain", domain or "", "--reference", token]  # These may come from the server.
+    command = ["nervix", *map(escape_controls, options), "-c", query]
     # Not through rich, which rewrites whitespace: a repetition needs the exact text.
-    click.echo(escape_controls(f"  {shlex.join(command)}"), err=True)
+    click.echo(f"  {shlex.join(command)}", err=True)

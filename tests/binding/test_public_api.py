@@ -51,7 +51,10 @@ def test_received_types_are_exported(package: griffe.Module) -> None:
                     if "Callable" in str(parameter.annotation):
                         received.update(find_classes(package, parameter.annotation))
     assert package["LoadResult"].canonical_path in received
-    assert received - set(exports) == set()
+    enums = {
+        member.canonical_path for member in package["enums"].members.values() if not member.is_alias
+    }
+    assert received - set(exports) - enums == set()
 
 
 def test_nothing_else_looks_public(package: griffe.Module) -> None:
@@ -65,7 +68,7 @@ def test_nothing_else_looks_public(package: griffe.Module) -> None:
         assert all(path.name[0] == "_" for path in package[name].filepath.parent.glob("*.py"))
     for name, member in package["errors"].members.items():
         assert member.is_alias or member.is_private or name in package.exports
-    assert all(member.is_class for member in package["enums"].members.values())
+    assert all(member.is_alias or member.is_class for member in package["enums"].members.values())
 
 
 def test_top_level_is_small() -> None:

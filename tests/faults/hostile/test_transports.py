@@ -274,6 +274,8 @@ class Scenario:
         self.node.control("clear")
         for opened in reversed(self._opened):
             (opened if isinstance(opened, nervix_ffi.Delivery) else opened._handle).close()
+            if isinstance(opened, nervix_ffi.Producer):
+                opened._stop_reporting()
         for session in (self.session, *self._others):
             session.close()
         self.proxy.wait_closed()
