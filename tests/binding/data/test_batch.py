@@ -156,6 +156,7 @@ def canonical(case: Case, batch: pa.RecordBatch) -> list[list[Any]]:
     return [from_arrow(field.kind, batch.column(index)) for index, field in enumerate(case.fields)]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("P-3", "EC-3", "B-13", "R-5")
 @settings(
     max_examples=80,

@@ -68,6 +68,7 @@ def columns(schema: Schema, rows: list[Any], cast: bool = False) -> list[list[An
     return [batch.column(name).to_list() for name in schema.names]
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(schemas_and_rows())
 def test_values_round_trip(case: tuple[Schema, list[dict[str, Any]]]) -> None:

@@ -118,6 +118,7 @@ def test_command_after_uncertain_begin(node: LoopbackNode, session: nervix_ffi.S
     assert exists(node, "SCHEMA later")
 
 
+@pytest.mark.slow
 @pytest.mark.rule("X-3")
 @pytest.mark.blocking_only
 def test_concurrent_commands_wait_for_revert(
@@ -154,6 +155,7 @@ def test_unsent_commit_reverts(node: LoopbackNode, session: nervix_ffi.Session, 
     assert exists(node, "SCHEMA later")
 
 
+@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-4", "X-5")
 def test_expired_commit_is_not_repeated(node: LoopbackNode) -> None:

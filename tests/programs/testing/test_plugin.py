@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+import pytest
+
 from nervix_ffi.testing import LoopbackNode
 from tests.support.programs import run_python
 
@@ -19,6 +21,7 @@ def test_fixtures(tmp_path: Path, root: Path) -> None:
     assert "4 passed" in result.stdout
 
 
+@pytest.mark.slow
 def test_server_subset_runs_on_a_separate_node(root: Path) -> None:
     with LoopbackNode(password="secret", protocol="nxel") as node, node.connect() as session:
         url = node.uri.replace("http://", "nervix://default:secret@")
