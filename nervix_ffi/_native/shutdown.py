@@ -1,4 +1,4 @@
-"""Flushing and reporting unfinished batches and buffered rows when their owner or the process ends."""
+"""Flushing and reporting unfinished batches and rows when their owner or the process ends."""
 
 from __future__ import annotations
 
