@@ -464,11 +464,22 @@ _UNCERTAIN: dict[int, type[UncertainError]] = {
 }
 
 
-def command_error(outcome: Outcome) -> Error:
-    """Build the exception for a command that did not complete."""
+def command_error(outcome: Outcome, *, recovered: bool = False) -> Error:
+    """Build the exception for a command that did not complete.
+
+    A ``recovered`` command has the reference of an earlier one. A conflict then refuses only the
+    attempt at recovery, and leaves the earlier command's outcome unknown (Client manual, E-3).
+    """
     kind = _UNCERTAIN.get(outcome.disposition)
+    message = outcome.message
+    if recovered and outcome.disposition == Disposition.EXECUTION_REFERENCE_CONFLICT:
+        kind = UncertainError
+        message = (
+            f"the command may have happened, but it was not repeated exactly ({message}): "
+            "prepare it again with its original query, domain and position, as the same user"
+        )
     if kind is not None:
-        uncertain = kind(one_line(outcome.message))
+        uncertain = kind(one_line(message))
         uncertain.outcome = outcome
         return uncertain
     status = reported(outcome, "transaction")

@@ -49,6 +49,8 @@ class Transaction(Uncopyable):
         self._cancel = cancel
         self._begin = session._prepare("BEGIN;", domain)
         self._reverting = False
+        #: The latest COMMIT, until its outcome has been read.
+        self._commit: Execution | None = None
         self.domain = domain
         #: The status after the latest command, or None before BEGIN.
         self.status: TransactionStatus | None = None
@@ -82,7 +84,9 @@ class Transaction(Uncopyable):
             if kind is not None:
                 with suppress(Error):
                     self.revert(timeout=REVERT_TIMEOUT_S)
-            elif self._binding() != TransactionBinding.FINISHED and not self._reverting:
+            elif not self._reverting and (
+                self._commit is not None or self._binding() != TransactionBinding.FINISHED
+            ):
                 # If the transaction was lost, the commit raises the reason.
                 self.commit(timeout=self._timeout, cancel=self._cancel)
         finally:
@@ -158,9 +162,14 @@ class Transaction(Uncopyable):
         Raises:
             TransactionError: The commit failed, or the preview is stale because the transaction
                 or the domain changed. A stale transaction stays open: call ``describe`` and retry.
-            UncertainError: The outcome is unknown. Rerun ``error.execution`` to recover it.
+            UncertainError: The outcome is unknown. Call this again, or rerun ``error.execution``.
         """
-        return self._prepare("COMMIT;", expected).run(timeout=timeout, cancel=cancel)
+        # The reply to an interrupted COMMIT may have ended the transaction. A new COMMIT would
+        # then be refused, even if that one succeeded.
+        if self._commit is None or self._binding() != TransactionBinding.FINISHED:
+            self._commit = self._prepare("COMMIT;", expected)
+            self._commit._on_outcome = self._record_commit
+        return self._commit.run(timeout=timeout, cancel=cancel)
 
     def revert(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> Outcome:
         """Discard the transaction and return the outcome.
@@ -182,6 +191,10 @@ class Transaction(Uncopyable):
         )
         execution._on_outcome = self._record_outcome
         return execution
+
+    def _record_commit(self, outcome: Outcome) -> None:
+        self._record_outcome(outcome)
+        self._commit = None
 
     def _record_outcome(self, outcome: Outcome) -> None:
         self.status = outcome.transaction or self.status

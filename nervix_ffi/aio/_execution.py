@@ -39,9 +39,13 @@ class Execution(Uncopyable):
     their outcome has been returned.
     """
 
-    def __init__(self, session: Handle, query: str, pointer: CData, line: int = 1) -> None:
+    def __init__(
+        self, session: Handle, query: str, pointer: CData, line: int, *, recovered: bool
+    ) -> None:
         self._session = session
         self._pointer = pointer
+        #: Whether it repeats a command under an earlier reference.
+        self._recovered = recovered
         #: Called with each outcome of the command.
         self._on_outcome: Callable[[Outcome], object] | None = None
         self.query = query
@@ -120,7 +124,7 @@ class Execution(Uncopyable):
             if debug:
                 logger.debug("command %s: %s", self.reference, outcome.disposition)
             if check and not outcome.completed:
-                raise command_error(outcome)
+                raise command_error(outcome, recovered=self._recovered)
             return outcome
         except BaseException as error:
             # Ctrl-C and task cancellation must keep their types, yet the command needs recovery.

@@ -414,7 +414,7 @@ class Session(Uncopyable):
                 self._handle.pointer, data, len(data), options, NULL, out.address
             )
         )
-        return Execution(self._handle, query, out.pointer, line)
+        return Execution(self._handle, query, out.pointer, line, recovered=reference is not None)
 
     async def use(
         self, domain: str, *, timeout: float | None = None, cancel: CancelToken | None = None

@@ -21,7 +21,8 @@ from nervix_ffi._sync.session import Session
 from nervix_ffi._util.text import escape_controls
 from nervix_ffi.cli._common import is_uncertain
 from nervix_ffi.cli._output import print_status
-from nervix_ffi.errors import ReferenceExpired
+from nervix_ffi.enums import Disposition
+from nervix_ffi.errors import UncertainError
 
 
 def prepare(session: Session, query: str, token: str | None) -> Execution:
@@ -44,12 +45,18 @@ def resumable(session: Session) -> Iterator[None]:
         yield
     except BaseException as error:
         execution = getattr(error, "execution", None)
-        if execution and is_uncertain(error) and not isinstance(error, ReferenceExpired):
+        if execution and is_uncertain(error) and not _is_final(error):
             if library().bundled:
                 _print_hint(execution, session.domain)
             else:  # It cannot repeat a command under an earlier reference.
                 print_status(f"The command's reference is {execution.reference}.")
         raise
+
+
+def _is_final(error: BaseException) -> bool:
+    """Return whether the server would answer the same repetition in the same way."""
+    outcome = error.outcome if isinstance(error, UncertainError) else None
+    return outcome is not None and outcome.disposition != Disposition.OUTCOME_UNKNOWN
 
 
 def _print_hint(execution: Execution, domain: str | None) -> None:

@@ -515,8 +515,9 @@ def test_recovery_by_reference_in_new_session(
         assert recovered.origin == Origin.RECOVERED
         assert recovered.preview == append.preview
         moved = other.prepare(SCHEMA, reference=append.reference, position=1)
-        with pytest.raises(nervix_ffi.CommandFailed) as caught:
+        with pytest.raises(nervix_ffi.UncertainError, match="not repeated exactly") as caught:
             moved.run(timeout=TIMEOUT_S)
+        assert caught.value.outcome is not None
         assert caught.value.outcome.disposition == Disposition.EXECUTION_REFERENCE_CONFLICT
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="UUIDv7"):
             other.prepare(SCHEMA, reference="mine")
@@ -658,3 +659,23 @@ def test_atomic_under_random_faults(cluster: LoopbackNode, seed: int) -> None:
     assert count_forbidden(cluster) == {}
     assert not any(entry["state"] == "OPEN" for entry in transactions(cluster))
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
+
+
+@pytest.mark.rule("E-3")
+def test_commit_again_recovers_a_late_reply(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    cancel = nervix_ffi.CancelToken()
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        node.control("delay")
+        commit = BackgroundCall(lambda: tx.commit(timeout=TIMEOUT_S, cancel=cancel))
+        wait(node, held=1)
+        cancel.trigger()
+        with pytest.raises(nervix_ffi.CancelledError):
+            commit.result()
+        node.control("release")
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)  # Waits for the reply.
+        assert tx.finished
+        assert tx.commit(timeout=TIMEOUT_S).completed
+    assert sum(count_applied(node).values()) == 1
