@@ -6,7 +6,7 @@ use nervix_batch::Batch;
 use nervix_client::{Cancel, Flush, Group, Ledger, Producer, Submission};
 use nervix_engine::SubmissionResult;
 
-use crate::arguments::{export, export_free, MaybeOut, Out, Text};
+use crate::arguments::{export, export_free, MaybeOut, MaybeOutBytes, Out};
 use crate::producer::{failure_number, refusal_numbers, result_number};
 
 export! {
@@ -73,7 +73,7 @@ export! {
         submission: &Submission,
         cause: MaybeOut<i32>,
         defect: MaybeOut<i32>,
-        (message, message_len): Text,
+        (message, message_len): MaybeOutBytes,
     ) -> bool {
         let Some(outcome) = submission.outcome() else {
             return false;

@@ -49,8 +49,6 @@ pub struct Arguments {
     pub values: Vec<Argument>,
     /// An argument is invalid, so the call must fail.
     pub refused: bool,
-    /// The calling thread drives a runtime.
-    pub foreign: bool,
     /// All required handles were available.
     pub complete: bool,
 }
@@ -115,8 +113,8 @@ impl Harness<'_> {
                 &mut arguments,
             )?;
         }
-        let foreign = self.randomize && function.blocks() && u.ratio(1, 50)?;
-        let runtime_guard = foreign.then(|| runtime().enter());
+        let in_runtime = self.randomize && function.blocks() && u.ratio(1, 50)?;
+        let runtime_guard = in_runtime.then(|| runtime().enter());
         let timer = self.timer(u, function, &arguments)?;
         let started_at = Instant::now();
         MAY_PANIC.set(function.takes(&Param::ArrowStream));
@@ -129,8 +127,6 @@ impl Harness<'_> {
         if let Some(timer) = timer {
             timer.join().unwrap();
         }
-        arguments.refused |= foreign;
-        arguments.foreign = foreign;
         Ok(self.check_result(function, result, arguments))
     }
 

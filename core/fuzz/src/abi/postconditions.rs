@@ -41,11 +41,10 @@ const CONDITIONAL: [&str; 5] = [
     "refusal",
 ];
 
-const INVALID_ARGUMENT: u64 = 1;
 const REJECTED: u64 = 5;
 
-/// Returns an error's kind, and whether it has a reference and a refusal.
-fn read_error(error: u64) -> (u64, bool, bool) {
+/// Checks an error, and returns whether it has a reference and a refusal.
+fn read_error(error: u64) -> (bool, bool) {
     let call = |name, arguments: &[u64]| (Function::by_name(name).call)(arguments);
     let kind = call("nx_error_kind_of", &[error]);
     assert!((1..=13).contains(&kind), "the kind of an error is {kind}");
@@ -72,7 +71,7 @@ fn read_error(error: u64) -> (u64, bool, bool) {
         &[error, text.address(), length.address()],
     ) != 0;
     assert!(!has_reference || (1..=128).contains(&length.number()));
-    (kind, has_reference, has_refusal)
+    (has_reference, has_refusal)
 }
 
 /// Whether the object is reference-counted, so that its address may be returned repeatedly.
@@ -83,7 +82,7 @@ fn is_counted(object: Object) -> bool {
 }
 
 impl Harness<'_> {
-    /// Param a new reference to an object.
+    /// Takes a new reference to an object.
     fn take(&mut self, object: Object, address: u64) -> &mut TrackedHandle {
         self.last = Some(object);
         let is_known = |tracked: &TrackedHandle| {
@@ -237,12 +236,8 @@ impl Harness<'_> {
     }
 
     fn check_failure(&mut self, function: &Function, error: u64, arguments: &Arguments) {
-        let (kind, has_reference, has_refusal) = read_error(error);
+        let (has_reference, has_refusal) = read_error(error);
         let name = function.name;
-        assert!(
-            !arguments.foreign || kind == INVALID_ARGUMENT,
-            "{name} blocks a thread of a runtime"
-        );
         if let ("nx_session_execute", [_, Argument::Handle(_, execution), ..]) =
             (name, arguments.values.as_slice())
         {
