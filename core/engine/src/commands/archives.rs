@@ -266,13 +266,21 @@ impl Commands {
                     upload_failure: Some(refusal.failure),
                     ..failed
                 };
-                if refusal.failure == UploadFailure::InstallationFailed {
+                match refusal.failure {
                     // This is the identity's own outcome, but a repetition may yet find the
                     // installation confirmed, so it is not cached.
-                    self.finish_all(cx, id, &Ok(Arc::new(outcome)));
-                } else {
-                    self.on_refused(id);
-                    self.fail(cx, id, Failure::outcome(outcome));
+                    UploadFailure::InstallationFailed => {
+                        self.finish_all(cx, id, &Ok(Arc::new(outcome)));
+                    }
+                    // The identity names another archive, so no attempt installed this one. The
+                    // archive of an earlier session may be that other one.
+                    UploadFailure::IdentityConflict if !execution.recovered => {
+                        self.settle(cx, id, outcome);
+                    }
+                    _ => {
+                        self.on_refused(id);
+                        self.fail(cx, id, Failure::outcome(outcome));
+                    }
                 }
             }
             UploadDisposition::LeaderRedirect(redirect) => {
@@ -406,12 +414,13 @@ impl Commands {
         let reason = format!("the server {cause}");
         match cause {
             // A violation ends its connection, which makes it a failure in transport too (F-8, T-9).
-            Cause::Unreachable(_)
-            | Cause::Lost(_)
-            | Cause::Violation(_)
+            Cause::Violation(_)
             | Cause::Status {
                 code: UNAVAILABLE, ..
-            } => self.retry(cx, id, format!("the transfer failed: {cause}")),
+            } => self.retry(cx, id, reason),
+            Cause::Unreachable(_) | Cause::Lost(_) => {
+                self.retry(cx, id, format!("the transfer failed: {cause}"));
+            }
             Cause::Status {
                 code: UNAUTHENTICATED,
                 ..

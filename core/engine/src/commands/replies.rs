@@ -5,8 +5,8 @@ use std::sync::Arc;
 use nervix_wire::types::{
     CancellationStage, CommandDisposition, CommandOutcome, DomainClockAttachDisposition,
     DomainClockAttachOutcome, DomainClockDetachDisposition, DomainClockDetachOutcome,
-    LeaderRedirect, ReplyBody, RequestRejected, SubscribeDisposition, SubscribeOutcome,
-    UnsubscribeDisposition, UnsubscribeOutcome,
+    LeaderRedirect, ReplyBody, RequestRejected, StatementDisposition, SubscribeDisposition,
+    SubscribeOutcome, UnsubscribeDisposition, UnsubscribeOutcome,
 };
 use nervix_wire::Violation;
 
@@ -176,7 +176,7 @@ impl Commands {
         self.on_transaction_outcome(cx.current, conn, id, effect, &reply);
         match &reply.disposition {
             CommandDisposition::LeaderRedirect(redirect) => {
-                self.on_refused(id);
+                self.on_request_refused(id, &reply);
                 return self.on_redirected(cx, conn, id, redirect);
             }
             CommandDisposition::OutcomeUnknown(_) => {
@@ -189,6 +189,7 @@ impl Commands {
             self.uncertain_begin_conn = None;
         }
         if let CommandDisposition::TransactionDetached(detached) = &reply.disposition {
+            self.on_request_refused(id, &reply);
             return self.on_detached(cx, id, &detached.transaction_id);
         }
         self.on_end_resolved(id);
@@ -197,7 +198,7 @@ impl Commands {
             // recorded outcome, so an earlier attempt may still have been accepted.
             CommandDisposition::TransactionTakenOver(takeover) => {
                 self.on_taken_over(&takeover.transaction_id);
-                self.on_refused(id);
+                self.on_request_refused(id, &reply);
                 self.fail(cx, id, Failure::outcome(to_outcome(reply)));
             }
             CommandDisposition::ExecutionReferenceExpired => {
@@ -227,9 +228,16 @@ impl Commands {
         }
     }
 
+    /// Records a refusal, unless statements before the refused one have run (E-7).
+    fn on_request_refused(&mut self, id: ExecutionId, reply: &CommandOutcome) {
+        let mut dispositions = reply.statements.iter().map(|one| &one.disposition);
+        if !dispositions.any(|one| matches!(one, StatementDisposition::CommandCompleted(_))) {
+            self.on_refused(id);
+        }
+    }
+
     /// Reattaches the transaction, and then retries with the same reference and position.
     fn on_detached(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId, transaction: &str) {
-        self.on_refused(id);
         if self.on_detached_by_server(cx, transaction) {
             let reason = "the transaction is not attached to this session".to_owned();
             return self.set_cause(id, ErrorKind::Transport, reason);

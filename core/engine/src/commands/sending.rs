@@ -54,14 +54,15 @@ impl Commands {
         let completed = outcome.disposition == Disposition::Completed;
         let domain = execution.domain.as_deref();
         let attached = domain.is_some_and(|domain| cx.clocks.follows(domain));
-        let still_true = match route(&execution.query, false) {
+        let route = route(&execution.query, false);
+        let still_true = match &route {
             Route::Use { .. } | Route::ListDomains => false,
             Route::Upload { .. } => !completed,
             Route::Subscribe { .. } => execution
                 .subscription(cx.subscriptions)
                 .is_some_and(|subscription| cx.subscriptions.is_open(subscription)),
             Route::Unsubscribe { name } => {
-                completed && cx.subscriptions.find_by_name(&name).is_none()
+                completed && cx.subscriptions.find_by_name(name).is_none()
             }
             Route::AttachClock => completed && attached,
             Route::DetachClock => completed && !attached,
@@ -70,7 +71,11 @@ impl Commands {
         if !still_true {
             execution.outcome = None;
             execution.reported = false;
-            execution.attempts = Attempts::Unsent;
+            execution.attempts = match route {
+                // The version stays installed, whatever happens to the repetition.
+                Route::Upload { .. } => Attempts::InDoubt,
+                _ => Attempts::Unsent,
+            };
             execution.cause = None;
         }
     }

@@ -255,6 +255,31 @@ fn refused_upload_is_not_retried() {
     }
 }
 
+// rule: U-4, U-5
+#[test]
+fn repeating_a_completed_upload_never_denies_it() {
+    let (mut harness, _) = Harness::connected();
+    let (call, execution, reference) = harness.ready(UPLOAD);
+    let (step, _) = harness.expect_step();
+    let reply = upload_reply(Some(ARCHIVE_REQUEST_ID), installed(&reference));
+    harness.ends(step, reply);
+    harness.outcome(call);
+
+    let call = harness.call(Call::Execute(execution));
+    let (step, _) = harness.expect_step();
+    harness.ends(step, ArchiveEnd::Failed("the folder is gone".into()));
+    harness.fails(call, ErrorKind::Uncertain);
+
+    // A changed folder is definitely not installed.
+    let call = harness.call(Call::Execute(execution));
+    let (step, _) = harness.expect_step();
+    harness.ends(step, ArchiveEnd::Done);
+    let (step, _) = harness.expect_step();
+    let conflict = upload_failed(UploadFailure::IdentityConflict);
+    harness.ends(step, upload_reply(Some(ARCHIVE_REQUEST_ID), conflict));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+}
+
 // rule: W-1, W-5
 #[test]
 fn transaction_leaves_sent_restore_uncertain() {

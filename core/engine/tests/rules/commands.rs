@@ -213,6 +213,28 @@ fn unknown_outcome_times_out_as_uncertain() {
     assert!(harness.now - start >= RETRY_TIMEOUT - SEC);
 }
 
+// rule: E-3, E-7
+#[test]
+fn redirect_after_a_completed_statement_is_no_refusal() {
+    let (mut harness, conn) = Harness::connected();
+    let (call, _, reference) = harness.execute(CREATE);
+    let (id, _) = harness.expect_command(conn);
+    let mut body = redirect(&reference, None);
+    if let ReplyBody::CommandOutcome(outcome) = &mut body {
+        outcome.statements = vec![StatementOutcome {
+            disposition: StatementDisposition::CommandCompleted(CommandCompleted {
+                already_existed: false,
+            }),
+            message: "first".into(),
+            diagnostics: Vec::new(),
+        }];
+    }
+    harness.reply(conn, id, body);
+    harness.stop(call, Stop::Cancelled);
+    let error = harness.fails(call, ErrorKind::Cancelled);
+    assert!(error.message.contains("may have happened"), "{error}");
+}
+
 // rule: E-7
 #[test]
 fn reports_each_statement() {
