@@ -17,6 +17,7 @@ pub mod engine;
 pub mod framing;
 pub mod generators;
 pub mod lang;
+mod panics;
 pub mod publish;
 pub mod reassembler;
 pub mod rows;

@@ -9,7 +9,7 @@ use nervix_batch::Batch;
 use nervix_loopback::fuzz::Relay;
 use nervix_wire::types::{RowField, RowSchema};
 
-use crate::generators;
+use crate::{generators, panics};
 
 /// The fields of every relay here, as Plexus and as the client has them.
 const FIELDS: &str = "a U8, b I8 OPTIONAL, c U16, d I32 OPTIONAL, e U64, f F32, \
@@ -67,7 +67,7 @@ thread_local! {
 }
 
 fn publish(stream: &[u8]) -> bool {
-    let node_result = RELAY.with_borrow_mut(|relay| relay.publish(stream));
+    let node_result = panics::tolerate(|| RELAY.with_borrow_mut(|relay| relay.publish(stream)));
     let our_batch = Batch::read(SCHEMA.with(Arc::clone), Bytes::copy_from_slice(stream));
     if let (Ok(rows), Ok(our_batch)) = (&node_result, &our_batch) {
         assert_eq!(*rows, our_batch.rows() as u64);

@@ -18,6 +18,9 @@ use crate::plexus::split;
 use crate::start;
 use crate::transport::outbox::Finish;
 
+/// The name of the thread that serves a [`Node`].
+pub const THREAD_NAME: &str = "loopback-node";
+
 /// Checks that valid scripts survive printing and reparsing, and that error spans are in range.
 pub fn check_parser(text: &str) {
     for (end, _) in text.char_indices() {
@@ -105,6 +108,7 @@ impl Node {
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
+            .thread_name(THREAD_NAME)
             .enable_all()
             .build()
             .map_err(|error| error.to_string())?;

@@ -10,8 +10,8 @@ use nervix_wire::types::RowSchema;
 use super::memory::{Memory, Pair, Stream};
 use super::postconditions::Argument;
 use super::table::Object;
-use super::{Function, Harness, Override, Overrides, Param, TrackedHandle, MAY_PANIC};
-use crate::generators;
+use super::{Function, Harness, Override, Overrides, Param, TrackedHandle};
+use crate::{generators, panics};
 
 pub const STATEMENTS: &[&str] = &[
     "SHOW CLUSTER STATUS",
@@ -117,9 +117,11 @@ impl Harness<'_> {
         let runtime_guard = in_runtime.then(|| runtime().enter());
         let timer = self.timer(u, function, &arguments)?;
         let started_at = Instant::now();
-        MAY_PANIC.set(function.takes(&Param::ArrowStream));
-        let result = (function.call)(&arguments.passed);
-        MAY_PANIC.set(false);
+        let call = || (function.call)(&arguments.passed);
+        let result = match function.takes(&Param::ArrowStream) {
+            true => panics::tolerate(call),
+            false => call(),
+        };
         if function.blocks() {
             self.wait_budget = self.wait_budget.saturating_sub(started_at.elapsed());
         }

@@ -8,9 +8,7 @@ mod arguments;
 mod memory;
 mod postconditions;
 
-use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::Once;
 use std::time::Duration;
 
 use arbitrary::{Result, Unstructured};
@@ -617,6 +615,7 @@ impl<'n> Harness<'n> {
         self.step("nxx_flush_read", &[]);
         self.step("nxx_flush_failure", &zero("index"));
         self.step("nxx_flush_acknowledge", &[]);
+        self.batch();
         self.step("nxx_ledger_group", &[]);
         self.step("nxx_group_submission", &[("tag", Override::Number(1))]);
         self.step("nxx_producer_submit", &[]);
@@ -748,25 +747,6 @@ pub fn scenarios() -> impl Iterator<Item = Vec<u8>> {
 /// The maximum number of calls per thread.
 const CALLS: usize = 150;
 
-thread_local! {
-    /// Set while arrow-rs may panic on malformed C structures, which the library reports as errors.
-    static MAY_PANIC: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Treats panics as failures even if the library catches them.
-fn watch_panics() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            if !MAY_PANIC.get() {
-                before(panic);
-                std::process::abort();
-            }
-        }));
-    });
-}
-
 /// Starts a node that is shielded from SIGPIPE. libFuzzer leaves the signal fatal, which tests that
 /// the library protects its own threads.
 fn node() -> Node {
@@ -819,7 +799,7 @@ fn run_input(data: &[u8]) -> Result<()> {
 
 /// The first two bytes select the initial objects, and the third enables a second thread.
 pub fn run(data: &[u8]) {
-    watch_panics();
+    crate::panics::watch();
     let _ = run_input(data);
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     assert!(open < 500, "{open} descriptors are open");
@@ -868,9 +848,12 @@ pub fn reach_every_function(inputs: &[Vec<u8>]) -> bool {
         for number in 0..50 {
             run(&crate::seeds::bytes(1000 * round + number, 4000));
         }
-        if FUNCTIONS.iter().all(|function| coverage_of(function).2) {
+        let missing = FUNCTIONS.iter().filter(|function| !coverage_of(function).2);
+        let missing: Vec<&str> = missing.map(|function| function.name).collect();
+        if missing.is_empty() {
             break;
         }
+        println!("not reached in round {round}: {missing:?}");
     }
     for function in FUNCTIONS {
         let (call_count, succeeded, is_covered) = coverage_of(function);
