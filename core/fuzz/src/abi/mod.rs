@@ -504,7 +504,7 @@ impl<'n> Harness<'n> {
                     self.step("nxx_outcome_transaction_failure", &[]);
                 }
             }
-            // Outcomes of an invalid batch, a lost session and an unsettled delivery.
+            // Outcomes of an invalid batch, a lost session and a rejected delivery.
             3 => {
                 let made_up = u.bytes(4)?;
                 self.step(
@@ -522,8 +522,13 @@ impl<'n> Harness<'n> {
                 self.step("nx_submission_outcome_uncertainty", &[]);
             }
             5 => {
+                self.batch();
                 self.step("nx_producer_submit", &[]);
-                self.step("nx_consumer_next", &[]);
+                // An earlier batch may be delivered first.
+                for _ in 0..2 {
+                    self.step("nx_consumer_next", &[]);
+                    self.step("nx_delivery_reject", &[]);
+                }
                 self.rejoin();
                 self.step("nx_submission_outcome_failure", &[]);
             }
