@@ -312,3 +312,15 @@ fn closed_group_sends_nothing_more() {
     };
     assert_eq!(sender.harness.engine.group_rows(ledger, group), rows);
 }
+
+#[test]
+fn flush_ends_while_other_calls_still_wait() {
+    let mut sender = Sender::new();
+    let (_, request) = sender.send(None);
+    let flush = sender.flush();
+    let call = sender.wait(Awaited::Flush(flush));
+    sender.send(None);
+    sender.wait(Awaited::Outcome(2));
+    sender.complete(request);
+    assert!(sender.harness.result(call).is_ok());
+}

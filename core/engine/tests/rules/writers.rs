@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nervix_engine::{
-    Call, CallId, CallResult, ConnId, EndpointId, Engine, ErrorKind, Flush, Now, Receipt, Stop,
-    SubmissionResult, WriterEvent, WriterId, WriterOptions,
+    Call, CallId, CallResult, ConnId, EndpointId, Engine, ErrorKind, Flush, Now, Receipt, Row,
+    Stop, SubmissionResult, WriterEvent, WriterId, WriterOptions,
 };
 use nervix_wire::types::*;
 
@@ -358,4 +358,20 @@ fn closed_session_resolves_every_row() {
         (stats.pending, stats.unknown, stats.not_admitted),
         (0, 2, 1)
     );
+}
+
+#[test]
+fn overfilling_write_overtakes_those_that_wait() {
+    let mut setup = Setup::single_rows();
+    setup.fail("a");
+    setup.fail("b");
+    setup.start_write("c");
+    let row = Row {
+        data: "d".into(),
+        size: 1,
+        overfill: true,
+    };
+    let call = setup.harness.call(Call::Write(setup.writer, row));
+    assert_eq!(setup.receipt(call).batch(), 3);
+    setup.sends("d");
 }

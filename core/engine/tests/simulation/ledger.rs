@@ -77,7 +77,12 @@ impl World {
 
     /// Performs a random action on the ledger.
     pub(crate) fn use_ledger(&mut self, handle: usize, content: Bytes) {
-        let group = self.ledger().group;
+        let &mut Ledger { id, group, .. } = self.ledger();
+        let is_overdue = |action: &Action| match action {
+            Action::Await(awaited) => self.engine.is_ready(id, *awaited),
+            _ => false,
+        };
+        assert!(!self.any_waiting(is_overdue), "a lost wake-up");
         match self.rng.within(0, 100) {
             0..=2 => self.close_group(),
             3..=9 => self.collect_group(),
