@@ -123,6 +123,7 @@ def test_failed_run_reports_unconfirmed_acks(node, session, caplog, monkeypatch)
 
     def handle(delivery):
         if ids(delivery) == [3]:
+            wait(node, held=2)
             raise KeyError
 
     with consumer(session, "single", credit_batches=4) as worker:

@@ -11,6 +11,12 @@ from typing import Any
 from nervix_ffi.testing import LoopbackNode
 
 #: The number of ticks is not deterministic.
+RELEASES = (
+    "UnsubscribeRequest",
+    "UnsubscribeOutcome",
+    "DetachDomainClockRequest",
+    "DomainClockDetachOutcome",
+)
 TICK = "DomainClockTicked"
 
 #: Ways to end a connection or stream other than an abort.
@@ -97,9 +103,16 @@ def faults(entries: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
 
 
 def count_frames(entries: Iterable[dict[str, Any]]) -> Counter[tuple[str, str]]:
-    """Count frames by direction and kind, excluding ticks."""
+    """Count the frames that every run has, by direction and kind.
+
+    Ticks vary. So do the releases on a connection that the session has left, which may close first.
+    """
+    counted = [entry for entry in frames(entries) if entry["kind"] != TICK]
+    last_session = max((entry["session"] for entry in counted), default=None)
     return Counter(
-        (entry["direction"], entry["kind"]) for entry in frames(entries) if entry["kind"] != TICK
+        (entry["direction"], entry["kind"])
+        for entry in counted
+        if entry["session"] == last_session or entry["kind"] not in RELEASES
     )
 
 
