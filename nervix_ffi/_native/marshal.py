@@ -129,7 +129,7 @@ def call_with_outputs(function: Callable[..., Any], *arguments: object, out: str
         name, generation = call_with_outputs(lib.nx_event_subscription, event, out="text uint64_t")
     """
     types, readers = _parse_outputs(out)
-    out_ptrs = [ffi.new(c_type) for c_type in types]
+    out_ptrs = list(map(ffi.new, types))
     result = function(*arguments, *out_ptrs)
     if result is False:
         return None

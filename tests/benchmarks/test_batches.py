@@ -18,6 +18,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.jetstream import jetstream
 from tests.benchmarks.support import (
     NARROW,
+    Cost,
     Sample,
     consume,
     graph,
@@ -33,11 +34,10 @@ def arrow_batch(rows: int) -> pa.RecordBatch:
     return nervix_ffi.Batch.from_data(nervix_ffi.Schema(NARROW), narrow_rows(rows)).to_arrow()
 
 
-@contextmanager
-def pipeline(uri: str, batch: pa.RecordBatch, count: int, in_flight: int) -> Iterator[Sample]:
-    """Yield a sampler that keeps `in_flight` batches on their way, until `count` are completed."""
+def pipeline(uri: str, batch: pa.RecordBatch, count: int, in_flight: int) -> Sample:
+    """Return a sampler that keeps `in_flight` batches on their way, until `count` are completed."""
 
-    def round_trip() -> None:
+    def round_trip(session: nervix_ffi.Session, producer: nervix_ffi.Producer) -> None:
         unsent = count - in_flight
 
         def read(delivery: nervix_ffi.Delivery) -> int:
@@ -52,13 +52,17 @@ def pipeline(uri: str, batch: pa.RecordBatch, count: int, in_flight: int) -> Ite
         consume(session, NARROW, count * len(batch), in_flight, read)
         producer.flush(timeout=TIMEOUT_S)
 
-    # A batch holds its credit until its delivery is acknowledged.
-    credit = {"credit_batches": 2 * in_flight, "credit_bytes": 32 << 20}
-    with (
-        nervix_ffi.connect(uri, domain="lab", timeout=TIMEOUT_S) as session,
-        session.open_producer("feed", NARROW, **credit) as producer,
-    ):
-        yield timed(round_trip, parts=count)
+    def sample() -> Cost:
+        # A batch holds its credit until its delivery is acknowledged.
+        credit = {"credit_batches": 2 * in_flight, "credit_bytes": 32 << 20}
+        # The echo server serves only one consumer in each session.
+        with (
+            nervix_ffi.connect(uri, domain="lab", timeout=TIMEOUT_S) as session,
+            session.open_producer("feed", NARROW, **credit) as producer,
+        ):
+            return timed(lambda: round_trip(session, producer), parts=count)()
+
+    return sample
 
 
 def to_ipc(batch: pa.RecordBatch) -> bytes:
@@ -79,12 +83,11 @@ def test_small_batches(compare, tmp_path):
     in_flight = 64
     with (
         LoopbackNode(load=graph(delivery_rows=len(batch))) as node,
-        pipeline(node.uri, batch, count, in_flight) as ours,
         jetstream(tmp_path, in_flight) as nats,
     ):
         compare(
             "a batch of 100 rows submitted, consumed and acknowledged",
-            ours,
+            pipeline(node.uri, batch, count, in_flight),
             "NATS JetStream with Arrow, acks confirmed together",
             timed(lambda: nats.round_trip([batch] * count, to_ipc, from_ipc), parts=count),
             goal="speed ≥ 1.0",
@@ -129,13 +132,12 @@ def test_large_batches(compare, root, start, goal):
 
     with (
         start(root, len(batch)) as uri,
-        pipeline(uri, batch, count, in_flight) as ours,
         script_server("flight") as port,
         flight.FlightClient(f"grpc://127.0.0.1:{port}") as client,
     ):
         compare(
             f"the same with 10,000 rows, on the {start.__name__.replace('_', ' ')}",
-            ours,
+            pipeline(uri, batch, count, in_flight),
             "Arrow Flight put and get",
             timed(put_and_get, parts=count),
             goal=f"speed ≥ {goal}",
