@@ -31,12 +31,15 @@ for number in range(5):
     child = os.fork()
     if child == 0:
         started_at = time.monotonic()
-        for name, call in handles.calls.items():
+        calls = dict(handles.calls)
+        close = calls.pop("close")
+        for name, call in calls.items():
             try:
                 call(timeout=20)
             except nervix_ffi.ClosedError:
                 continue
             print(f"{name} returned in the child", flush=True)
+        close(timeout=20)  # An exit hook may close an inherited producer.
         handles.check_views()
         handles.session.close()
         if time.monotonic() - started_at > 10:
