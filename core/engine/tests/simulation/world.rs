@@ -185,6 +185,8 @@ pub(crate) struct World {
     latency: u64,
     /// The frames of a read that the engine has yet to receive.
     read: Vec<Input>,
+    /// Whether that read has a malformed frame, after which the engine ignores the rest (F-8).
+    read_has_garbage: bool,
     wake_at: Option<u64>,
     pub request_timeout: u64,
     pub retry_timeout: u64,
@@ -234,6 +236,7 @@ impl World {
             verbose,
             trace: VecDeque::new(),
             read: Vec::new(),
+            read_has_garbage: false,
             latency: *[MS, 5 * MS, 50 * MS, 300 * MS].get(rng.index(4)).unwrap(),
             cuts: 70.0 * scale,
             odds: FaultRates {
@@ -622,7 +625,8 @@ impl World {
             conn,
             &Frame::copy_from(frame).in_dialect(self.links[&conn].dialect),
         );
-        let finished = self.links[&conn].finished;
+        let finished = self.links[&conn].finished || self.read_has_garbage;
+        self.read_has_garbage |= message.is_err();
         self.note(|| match &message {
             Ok(ServerMessage {
                 body: ServerBody::SubscriptionRows(rows),
@@ -667,6 +671,7 @@ impl World {
             self.schedule(self.now + wait, SimEvent::Writable(conn));
         }
         let inputs = std::mem::take(&mut self.read);
+        self.read_has_garbage = false;
         self.engine.inputs(self.time(), inputs);
         self.pump();
     }
