@@ -485,7 +485,8 @@ impl Harness<'_> {
         name: &str,
         arguments: &Arguments,
     ) -> Result<u64> {
-        if self.one_in(u, 10)? {
+        // No token ends the wait of a waker, so an arbitrary one would last for years.
+        if self.one_in(u, 10)? && name != "wait_millis" {
             return u.arbitrary();
         }
         Ok(match name {
