@@ -46,6 +46,8 @@ SUBSCRIPTION_BYTES, SESSION_BYTES = 32 * MIB, 64 * MIB
 RECEIVE_BUFFER_BYTES = 2 * MIB + 2 * 4 * MIB + 2 * 4 * MIB
 #: Memory retained by the allocators.
 SLACK_BYTES = 32 * MIB
+#: Each of eight waiting threads may decode a full log of notices at the same time.
+LOG_BYTES = 8 * 5 * MIB
 
 GRAPH = (
     endpoints.GRAPH
@@ -254,7 +256,7 @@ def test_unmatched_frames_use_bounded_memory(node: LoopbackNode) -> None:
         producer = session.open_producer("quick", endpoints.FIELDS, timeout=TIMEOUT_S)
         frames = unmatched_frames()
         with (
-            growth_below(RECEIVE_BUFFER_BYTES + SLACK_BYTES, "unmatched frames"),
+            growth_below(RECEIVE_BUFFER_BYTES + LOG_BYTES + SLACK_BYTES, "unmatched frames"),
             flood(node, frames),
         ):
             check_replies(session, producer)
