@@ -36,7 +36,7 @@ pub struct GroupId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FlushId(pub u64);
 
-/// What a call can wait for in a ledger.
+/// A ledger condition that a call can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Awaited {
     /// The outcome of the batch with this identity.

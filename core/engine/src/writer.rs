@@ -153,7 +153,7 @@ impl Flush {
     }
 }
 
-/// What a call can wait for.
+/// A writer condition that a call can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriterEvent {
     /// This batch has an outcome.

@@ -13,7 +13,7 @@ pub struct Violation {
     field: Option<Box<str>>,
 }
 
-/// What a server needs to know about a violation to choose its rejection.
+/// The class of a violation, from which a server chooses its rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ViolationKind {
     /// A union holds a member that this protocol version lacks.

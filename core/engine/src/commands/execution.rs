@@ -13,7 +13,7 @@ use crate::api::{
 use crate::statement::{Route, TransactionEffect};
 use crate::subscriptions::Subscriptions;
 
-/// What the attempts at a command may have done.
+/// The possible effect of the attempts at a command.
 ///
 /// An attempt counts as having run from the moment it is sent until [`Attempts::refuse`] proves
 /// otherwise. A path that forgets to update this state therefore errs towards uncertainty.

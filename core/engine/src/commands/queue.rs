@@ -46,16 +46,16 @@ impl Run {
 
 /// The order of a run in the queue. Appended runs get even numbers, which leaves a free place in
 /// front of each.
-type Place = u64;
+type Sequence = u64;
 
 /// The command queue. Only the front run is active.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    runs: BTreeMap<Place, Run>,
-    last_place: Place,
-    by_call: HashMap<CallId, Place>,
-    by_execution: BTreeSet<(ExecutionId, Place)>,
-    by_deadline: BTreeSet<(Instant, Place)>,
+    runs: BTreeMap<Sequence, Run>,
+    last_sequence: Sequence,
+    by_call: HashMap<CallId, Sequence>,
+    by_execution: BTreeSet<(ExecutionId, Sequence)>,
+    by_deadline: BTreeSet<(Instant, Sequence)>,
 }
 
 impl Queue {
@@ -72,12 +72,12 @@ impl Queue {
     }
 
     pub(super) fn contains_execution(&self, id: ExecutionId) -> bool {
-        self.places(id).next().is_some()
+        self.sequences(id).next().is_some()
     }
 
     pub(super) fn first_run_mut(&mut self, id: ExecutionId) -> Option<&mut Run> {
-        let place = self.places(id).next()?;
-        self.runs.get_mut(&place)
+        let sequence = self.sequences(id).next()?;
+        self.runs.get_mut(&sequence)
     }
 
     /// Returns the first call whose run matches.
@@ -87,15 +87,15 @@ impl Queue {
     }
 
     pub(super) fn push_back(&mut self, run: Run) {
-        self.last_place = self.last_place.saturating_add(2);
-        self.insert(self.last_place, run);
+        self.last_sequence = self.last_sequence.saturating_add(2);
+        self.insert(self.last_sequence, run);
     }
 
     /// Inserts a run before the call `next`, or at the back. At most one run that was inserted in
     /// this way may be queued at a time.
     pub(super) fn insert_before(&mut self, next: Option<CallId>, run: Run) {
         match next.and_then(|call| self.by_call.get(&call)) {
-            Some(place) => self.insert(place.saturating_sub(1), run),
+            Some(sequence) => self.insert(sequence.saturating_sub(1), run),
             None => self.push_back(run),
         }
     }
@@ -110,8 +110,10 @@ impl Queue {
 
     /// Dequeues all runs of a command.
     pub(super) fn remove_execution(&mut self, id: ExecutionId) -> Vec<Run> {
-        let places: Vec<Place> = self.places(id).collect();
-        let runs = places.into_iter().filter_map(|place| self.take(place));
+        let sequences: Vec<Sequence> = self.sequences(id).collect();
+        let runs = sequences
+            .into_iter()
+            .filter_map(|sequence| self.take(sequence));
         runs.collect()
     }
 
@@ -121,17 +123,17 @@ impl Queue {
         id: ExecutionId,
         update: impl Fn(Instant) -> Instant,
     ) {
-        for place in self.places(id).collect::<Vec<_>>() {
-            if let Some(mut run) = self.take(place) {
+        for sequence in self.sequences(id).collect::<Vec<_>>() {
+            if let Some(mut run) = self.take(sequence) {
                 run.deadline = update(run.deadline);
-                self.insert(place, run);
+                self.insert(sequence, run);
             }
         }
     }
 
     pub(super) fn expired(&self, now: Instant) -> impl Iterator<Item = &Run> {
-        let expired = self.by_deadline.range(..=(now, Place::MAX));
-        expired.filter_map(|(_, place)| self.runs.get(place))
+        let expired = self.by_deadline.range(..=(now, Sequence::MAX));
+        expired.filter_map(|(_, sequence)| self.runs.get(sequence))
     }
 
     pub(super) fn timers(&self, wakeup: &mut Wakeup) {
@@ -141,23 +143,23 @@ impl Queue {
         }
     }
 
-    fn places(&self, id: ExecutionId) -> impl Iterator<Item = Place> + '_ {
-        let runs = self.by_execution.range((id, 0)..=(id, Place::MAX));
-        runs.map(|(_, place)| *place)
+    fn sequences(&self, id: ExecutionId) -> impl Iterator<Item = Sequence> + '_ {
+        let runs = self.by_execution.range((id, 0)..=(id, Sequence::MAX));
+        runs.map(|(_, sequence)| *sequence)
     }
 
-    fn insert(&mut self, place: Place, run: Run) {
-        self.by_call.insert(run.call, place);
-        self.by_execution.insert((run.execution, place));
-        self.by_deadline.insert((run.deadline, place));
-        self.runs.insert(place, run);
+    fn insert(&mut self, sequence: Sequence, run: Run) {
+        self.by_call.insert(run.call, sequence);
+        self.by_execution.insert((run.execution, sequence));
+        self.by_deadline.insert((run.deadline, sequence));
+        self.runs.insert(sequence, run);
     }
 
-    fn take(&mut self, place: Place) -> Option<Run> {
-        let run = self.runs.remove(&place)?;
+    fn take(&mut self, sequence: Sequence) -> Option<Run> {
+        let run = self.runs.remove(&sequence)?;
         self.by_call.remove(&run.call);
-        self.by_execution.remove(&(run.execution, place));
-        self.by_deadline.remove(&(run.deadline, place));
+        self.by_execution.remove(&(run.execution, sequence));
+        self.by_deadline.remove(&(run.deadline, sequence));
         Some(run)
     }
 }

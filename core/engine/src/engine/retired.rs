@@ -19,7 +19,7 @@ use crate::time::{Instant, Wakeup};
 
 const MOVED: &str = "the session moved to the leader";
 
-/// What the server of a retired exchange may still hold for it.
+/// The state that the server of a retired exchange may still hold for it.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
     /// Ready to be released.

@@ -36,7 +36,7 @@ pub(crate) struct Node {
     pub mute: bool,
     /// The node's view of the leader.
     pub view: Option<usize>,
-    /// What it announces to new connections, and requires of uploads and restores.
+    /// The limits announced to new connections and enforced on uploads and restores.
     pub limits: Limits,
 }
 

@@ -142,7 +142,7 @@ pub(crate) enum SimEvent {
 
 struct Link {
     node: usize,
-    /// What the node announced when the connection opened.
+    /// The dialect that the node announced when the connection opened.
     dialect: Dialect,
     /// Frames toward the engine arrive no earlier than this, so that they stay in order.
     to_engine: u64,

@@ -677,7 +677,7 @@ impl PartialEq for Expr {
     }
 }
 
-/// What STOP does if the domain has not drained after this many nanoseconds.
+/// The action STOP takes if the domain has not drained after this many nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StopLimit {
     Enforce(u64),
