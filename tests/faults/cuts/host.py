@@ -14,7 +14,7 @@ import nervix_ffi
 from nervix_ffi import ClockChanged, ClockEnded, ClockTick
 from nervix_ffi.enums import ClockEventKind, ClockState, EventKind
 from nervix_ffi.testing import LoopbackNode
-from tests.faults.cuts.sites import Fault, Trace, faults
+from tests.faults.cuts.sites import Fault, Trace, faults, frames
 from tests.support import TIMEOUT_S, is_gap
 from tests.support.endpoints import FIELDS, emitter, ingestor
 
@@ -285,18 +285,26 @@ class Host:
         """Return whether the resource was certainly open on the lost session."""
         if not resource.is_open_during(self.now) or resource.kind == "transaction":
             return False
-        opens = [
-            entry
-            for entry in self.trace.entries
-            if entry["number"] < fault["number"]
-            and entry["what"] == "frame"
-            and opens_resource(entry, resource, self.domain)
+        earlier = [
+            entry for entry in frames(self.trace.entries) if entry["number"] < fault["number"]
         ]
+        # A redirected clock has no gap if it reattaches before the client sees the cut (K-5).
+        if resource.kind == "clock" and self.was_redirected(fault["session"], earlier):
+            return False
+        opens = [entry for entry in earlier if opens_resource(entry, resource, self.domain)]
         # A resource that is moving between sessions may not be attached yet.
         return (
             bool(opens)
             and opens[-1]["session"] == fault["session"]
             and opens[-1]["step"] < self.now
+        )
+
+    def was_redirected(self, session: int, earlier: list[dict[str, Any]]) -> bool:
+        """Return whether this is the first session, on a follower that has answered a command."""
+        return (
+            self.uris[0] in self.node.uris[1:]
+            and session == earlier[0]["session"]
+            and any(entry["kind"] == "CommandOutcome" for entry in earlier)
         )
 
     def await_gaps(self, resources: list[Resource]) -> None:
