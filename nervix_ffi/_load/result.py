@@ -284,6 +284,15 @@ class LoadRecord:
         return [part for part in ranges if part.count]
 
 
+def unstarted_result(skip: int, resume: LoadResult | None) -> LoadResult:
+    """Return the result of a load that ended before it read its source."""
+    if not isinstance(resume, LoadResult):
+        return LoadResult(skipped=skip, interrupted=True)
+    result = LoadResult(resume.ranges, resume.skipped, interrupted=True)
+    result._source = resume._source
+    return result
+
+
 def _check_resume(skip: int, resume: LoadResult | None, resend: Resend) -> LoadResult:
     """Validate the arguments of a load, and return the result that it starts from."""
     if not isinstance(skip, int):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._load.batches import collect_errors, count_rows, is_single_pass, iter_batches
 from nervix_ffi._load.options import ReadOptions
-from nervix_ffi._load.result import LoadRecord, LoadResult, Resend
+from nervix_ffi._load.result import LoadRecord, LoadResult, Resend, unstarted_result
 from nervix_ffi._load.sync_reader import BatchReader
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
@@ -43,11 +43,16 @@ def load(
     options: ReadOptions,
 ) -> LoadResult:
     """Send all rows of a source, and wait for their outcomes."""
-    deadline = Deadline(timeout, cancel)
-    record = LoadRecord(skip, resume, resend)
-    batches: InFlight[range] = InFlight(producer)
-    reader = _open_source(producer, source, record, cast, options)
-    warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
+    try:
+        deadline = Deadline(timeout, cancel)
+        record = LoadRecord(skip, resume, resend)
+        batches: InFlight[range] = InFlight(producer)
+        warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
+        reader = _open_source(producer, source, record, cast, options)
+    except BaseException as error:
+        # Without the earlier outcomes, a retry from this error would send their rows again.
+        _attach(error, unstarted_result(skip, resume))
+        raise
     has_new_failures = False
 
     def collect(*, wait: bool) -> None:
@@ -150,10 +155,14 @@ def _interrupt_load(
     finally:
         result = record.result(reader.position, interrupted=True)
         while raised:
-            # Bypasses __setattr__, because the source may raise a frozen dataclass.
-            BaseException.__setattr__(raised.pop(), "load_result", result)
+            _attach(raised.pop(), result)
         if result.ranges:
             logger.warning("%r: the load was interrupted: %s", producer, result)
+
+
+def _attach(error: BaseException, result: LoadResult) -> None:
+    # Bypasses __setattr__, because the source may raise a frozen dataclass.
+    BaseException.__setattr__(error, "load_result", result)
 
 
 def _open_source(

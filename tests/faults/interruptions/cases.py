@@ -68,10 +68,12 @@ def failure_of(call: Callable[[], Any]) -> Any:
 
 def resumed_load(w: World) -> Any:
     """Resume after the interruption. The witness would notice a row that is sent twice."""
+    load = w.load
     try:
-        return w.may_lose_result or w.producer.load(w.load.source, resume=w.load.result)
+        if not w.may_lose_result:
+            load.result = w.producer.load(load.source, resume=load.result)
     except KeyboardInterrupt as error:
-        w.load.result = getattr(error, "load_result", None)
+        load.result = getattr(error, "load_result", load.result)
         raise
 
 

@@ -286,9 +286,8 @@ class World:
             assert self.may_lose_result or submission.outcome in self.results, "it went unreported"
 
     def _make_load(self) -> Iterator[Any]:
-        yield SimpleNamespace(
-            source=[self.producer.batch(self.rows()) for _ in range(3)], result=None
-        )
+        source = [self.producer.batch(self.rows()) for _ in range(3)]
+        yield SimpleNamespace(source=source, result=self.producer.load(source[:1]))
 
     def _make_in_flight(self) -> Iterator[Any]:
         flight = nervix_ffi.InFlight[int](self.producer)

@@ -166,6 +166,16 @@ def test_resume_refuses_a_spent_or_short_source(node: LoopbackNode) -> None:
                 quick.load(ROWS[:99], **options)  # type: ignore[arg-type]
 
 
+def test_load_that_cannot_start_keeps_the_resumed_outcomes(node: LoopbackNode) -> None:
+    with connect(node) as session, producer(session) as quick:
+        first = quick.load(ROWS[:10])
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="skip differs") as raised:
+            quick.load(ROWS, resume=first, skip=3)
+    kept = raised.value.load_result
+    assert kept is not None
+    assert (kept.ranges, kept.completed) == (first.ranges, False)
+
+
 def test_resume_refuses_an_iterator_of_fewer_files(node: LoopbackNode, tmp_path: Path) -> None:
     paths = [tmp_path / "a.csv", tmp_path / "b.csv"]
     for path in paths:
