@@ -13,7 +13,7 @@ from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowRows, ArrowStreamExp
 from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
 from nervix_ffi._data.convert import convert_arrow
 from nervix_ffi._data.fields import Field
-from nervix_ffi._data.html import show_rows
+from nervix_ffi._data.html import rows_to_html
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.models import RowLike
 from nervix_ffi._data.pandas import unwrap_frame
@@ -81,7 +81,7 @@ class Batch(ArrowRows, RowContainer):
         return f"<Batch of {self._count} rows: {printable_name(', '.join(self.schema.names))}>"
 
     def _repr_html_(self) -> str:
-        return show_rows(self)
+        return rows_to_html(self)
 
     @property
     def ipc(self) -> memoryview:

@@ -20,7 +20,7 @@ MAX_FIELDS = 100
 MAX_VALUE_CHARS = 100
 
 
-def show_rows(data: Rows | Batch) -> str:
+def rows_to_html(data: Rows | Batch) -> str:
     """Render the first rows and the row count."""
     names = [field.name for field in data.schema.fields]
     columns = [data.column(index).to_list(datetimes=True)[:MAX_ROWS] for index in range(len(names))]
@@ -32,7 +32,7 @@ def show_rows(data: Rows | Batch) -> str:
     return _table(names, zip(*columns), count)
 
 
-def show_schema(schema: Schema) -> str:
+def schema_to_html(schema: Schema) -> str:
     """Render the row fields and the branch key fields."""
     rows = [(field.name, str(field)[len(field.name) + 1 :]) for field in schema.fields]
     rows += [
@@ -41,7 +41,7 @@ def show_schema(schema: Schema) -> str:
     return _table(["field", "type"], rows[:MAX_FIELDS], f"{len(rows)} fields")
 
 
-def show_outcome(outcome: Outcome) -> str:
+def outcome_to_html(outcome: Outcome) -> str:
     """Render the server's message and the outcome's details."""
     rows = []
     for part in ("subscription", "transaction", "upload", "backup", "restore"):

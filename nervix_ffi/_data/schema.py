@@ -14,7 +14,7 @@ from nervix_ffi._data.arrow import (
 )
 from nervix_ffi._data.convert import field_name
 from nervix_ffi._data.fields import Field, FieldParser, Level, arrow_fields, model_fields
-from nervix_ffi._data.html import show_schema
+from nervix_ffi._data.html import schema_to_html
 from nervix_ffi._data.pandas import frame_schema, is_frame
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import bundled, ffi, lib
@@ -83,7 +83,7 @@ class Schema:
         return f"Schema({one_line(str(self))!r})"
 
     def _repr_html_(self) -> str:
-        return show_schema(self)
+        return schema_to_html(self)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Schema):

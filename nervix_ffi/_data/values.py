@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
-from typing import Any, Final, TypeAlias, final
+from typing import Any, Final, final
 
 
 @final
@@ -39,8 +38,3 @@ class Redacted:
 
 #: The placeholder that subscriptions return for the value of a SENSITIVE field.
 REDACTED: Final = Redacted()
-
-#: A cell value. By default, DATETIME and DURATION are Timestamp and Duration, which are integers.
-Value: TypeAlias = (
-    bool | int | float | str | bytes | datetime | timedelta | list[Any] | Redacted | None
-)

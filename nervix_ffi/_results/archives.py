@@ -29,8 +29,19 @@ class Upload:
 class BackupDomain:
     """One domain of a backup.
 
-    ``cut`` is QUIESCED if the domain was paused from ``engaged_at`` to ``released_at``, and
-    otherwise LIVE, STOPPED or CONFIGURATION_ONLY. The record counts cover that pause.
+    Attributes:
+        domain: Its name.
+        revision: The revision of its configuration.
+        cut: QUIESCED if the domain was paused for the backup, and otherwise LIVE, STOPPED or
+            CONFIGURATION_ONLY.
+        engaged_at: When that pause began.
+        released_at: When it ended.
+        buffered_records: The records that were buffered during the pause.
+        buffered_bytes: Their size.
+        dropped_records: The records that were dropped during the pause.
+        rejected_records: The records that were rejected during the pause.
+        sections: The number of its sections in the archive.
+        section_bytes: Their total size.
     """
 
     domain: str
@@ -50,14 +61,22 @@ class BackupDomain:
 class Backup:
     """A backup whose archive was verified and written (Client manual, A-1).
 
-    ``digest`` is the archive's BLAKE3 digest in hex. Another library reports only ``total_bytes``
-    and ``digest`` (guide: "Other libraries").
+    Another library reports only ``total_bytes`` and ``digest`` (guide: "Other libraries").
+
+    Attributes:
+        total_bytes: The archive's size.
+        digest: Its BLAKE3 digest in hex.
+        captured_at: When the server captured it.
+        retained_until: Until when the server keeps it for download.
+        with_resources: Whether it includes uploaded resources.
+        users: The number of users in it, or None for a backup of one domain.
+        domains: The domains in it.
     """
 
     total_bytes: int
     digest: str
     captured_at: Timestamp
-    retained_until: int
+    retained_until: Timestamp
     with_resources: bool
     users: int | None
     domains: tuple[BackupDomain, ...]
@@ -76,7 +95,13 @@ class RestoredUsers:
 class RestoredDomain:
     """One domain of a restore.
 
-    ``source`` is its name in the archive. ``status`` is STOPPED, RUNNING or PAUSED.
+    Attributes:
+        source: Its name in the archive.
+        domain: Its name in the cluster.
+        resource_versions: The number of its resource versions.
+        models: The number of its models.
+        status: "stopped", "running" or "paused", as in ``Domain``.
+        start_version: How many times it has been started.
     """
 
     source: str
@@ -89,9 +114,12 @@ class RestoredDomain:
 
 @dataclass(frozen=True)
 class RestoreStep:
-    """One step of a restore: USERS, CREATE_DOMAIN, IMPORT_RESOURCES or APPLY_MODELS.
+    """One step of a restore.
 
-    ``outcome`` is APPLIED, PLANNED (a dry run), FAILED or NOT_ATTEMPTED.
+    Attributes:
+        kind: USERS, CREATE_DOMAIN, IMPORT_RESOURCES or APPLY_MODELS.
+        domain: The domain that it restores. None for USERS.
+        outcome: APPLIED, PLANNED (a dry run), FAILED or NOT_ATTEMPTED.
     """
 
     kind: str
@@ -103,9 +131,20 @@ class RestoreStep:
 class Restore:
     """The report of a restore. A failed step leaves the earlier steps applied.
 
-    ``resource_versions`` and ``models`` are totals over all domains, and ``failed`` is True if a
-    step failed. Another library reports only these, ``dry_run`` and ``domain_count`` (guide:
-    "Other libraries").
+    Another library reports only the first five attributes (guide: "Other libraries").
+
+    Attributes:
+        dry_run: Whether the restore was only planned.
+        domain_count: The number of domains.
+        resource_versions: The number of resource versions in all domains.
+        models: The number of models in all domains.
+        failed: Whether a step failed.
+        total_bytes: The archive's size.
+        digest: Its BLAKE3 digest in hex.
+        captured_at: When it was captured.
+        users: The result for its users, or None for a restore of one domain.
+        domains: The result for each domain.
+        steps: The steps in order.
     """
 
     dry_run: bool
@@ -124,7 +163,7 @@ class Restore:
 def _read_details(outcome: CData) -> dict[str, Any]:
     details: dict[str, Any] = read_json(lib.nxx_outcome_archive, outcome) or {}
     for record in (details, *details.get("domains", ())):
-        for name in ("captured_at", "engaged_at", "released_at"):
+        for name in ("captured_at", "retained_until", "engaged_at", "released_at"):
             if record.get(name) is not None:
                 record[name] = Timestamp(record[name])
     return details
@@ -162,6 +201,9 @@ def read_restore(outcome: CData) -> Restore | None:
         return partial_result(Restore, summary)
     details = _read_details(outcome)
     details["users"] = details["users"] and RestoredUsers(**details["users"])
-    details["domains"] = tuple(RestoredDomain(**domain) for domain in details["domains"])
+    details["domains"] = tuple(
+        RestoredDomain(**domain | {"status": domain["status"].lower()})
+        for domain in details["domains"]
+    )
     details["steps"] = tuple(RestoreStep(**step) for step in details["steps"])
     return Restore(**details | summary)

@@ -11,7 +11,7 @@ from nervix_ffi._data import arrow
 from nervix_ffi._data.arrow import ArrowRows
 from nervix_ffi._data.batch import Batch, read_batch_column
 from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
-from nervix_ffi._data.html import show_rows
+from nervix_ffi._data.html import rows_to_html
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.schema import Schema, read_schema
 from nervix_ffi._native.library import ffi, has_extension, lib
@@ -191,7 +191,7 @@ class Rows(Event):
         return f"<{self._count} Rows of {name} generation={self.generation}>"
 
     def _repr_html_(self) -> str:
-        return show_rows(self)
+        return rows_to_html(self)
 
     @cached_property
     def schema(self) -> Schema:

@@ -10,7 +10,7 @@ from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowRows, Exported
-from nervix_ffi._data.html import show_outcome
+from nervix_ffi._data.html import outcome_to_html
 from nervix_ffi._data.schema import Schema, read_schema
 from nervix_ffi._native.lexer import redact, tokenize
 from nervix_ffi._native.library import has_extension, lib
@@ -112,7 +112,7 @@ class StatementOutcome:
 
 @dataclass(frozen=True)
 class OpenedSubscription:
-    """The subscription that a command opened."""
+    """The subscription that a command opened. The attributes match Subscription's."""
 
     name: str
     generation: int
@@ -271,7 +271,7 @@ class Outcome:
         return "\n".join(lines)
 
     def _repr_html_(self) -> str:
-        return show_outcome(self)
+        return outcome_to_html(self)
 
 
 def quote_filter(outcome: Outcome) -> Outcome:
@@ -354,12 +354,8 @@ def _read_transaction(outcome: CData, query: str) -> TransactionStatus | None:
     if status is None:
         return None
     identity, domain, state, accepted, applied = status
-    operation, error = call_with_outputs(
-        lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text"
-    ) or (
-        None,
-        None,
-    )
+    failure = call_with_outputs(lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text")
+    operation, error = failure or (None, None)
     return TransactionStatus(
         identity,
         domain,
@@ -376,9 +372,8 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
     disposition = enum_or_int(Disposition, lib.nx_outcome_disposition(outcome))
     (message,) = call_with_outputs(lib.nx_outcome_message, outcome, out="text")
     message = _redact_failure(disposition, message, query)
-    (reference,) = call_with_outputs(lib.nx_outcome_execution_reference, outcome, out="text") or (
-        None,
-    )
+    references = call_with_outputs(lib.nx_outcome_execution_reference, outcome, out="text")
+    reference = references[0] if references else None
     diagnostics = [
         _make_diagnostic(
             query, *call_with_outputs(lib.nx_outcome_diagnostic, outcome, index, out=_DIAGNOSTIC)

@@ -1013,7 +1013,7 @@ class Session(Uncopyable):
                 # The state changed, so the earlier pages are stale.
                 parts = []
                 after = ""
-                restarts = restarts + 1
+                restarts += 1
                 continue
             if outcome.state is None:
                 raise RejectedError(

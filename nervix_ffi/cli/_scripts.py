@@ -97,7 +97,8 @@ def _planned(connect_options: dict[str, Any], files: tuple[Any, ...]) -> Iterato
 
 
 def _show_plan(changes: Plan, report: bool) -> None:
-    # The newer protocol version has no typed form of the pauses. An unknown format is shown.
+    # The typed steps are not decoded for nxel, whose builds differ in them. So this reads the
+    # server's text, only to decide whether to print it. An unknown format is printed.
     never_pauses = set(re.findall(r"\w+_PAUSE\b", changes.report)) == {"NO_PAUSE"}
     if changes.report and (report or not never_pauses):
         out.print(safe_text(changes.report, "dim"), end="\n\n")

@@ -6,7 +6,7 @@ from dataclasses import astuple, dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
-from nervix_ffi import RowCounts
+from nervix_ffi import DataError, RowCounts
 
 #: Further reasons would only lengthen the error.
 _MAX_REASONS = 3
@@ -97,11 +97,21 @@ class _Write:
     tasks: dict[int, _Task] = field(default_factory=dict)
     stopped: bool = False
     error: BaseException | None = None
+    #: The task and the slice that reported the error.
+    error_origin: tuple[int, int] | None = None
     reasons: list[str] = field(default_factory=list)
 
     def add_reason(self, reason: str) -> None:
         if reason not in self.reasons and len(self.reasons) < _MAX_REASONS:
             self.reasons.append(reason)
+
+    def forget_files(self, task: int, first_slice: int) -> None:
+        """Keep the error from naming a file that a retry deletes or replaces."""
+        error = self.error
+        if isinstance(error, DataError) and self.error_origin is not None:
+            error_task, error_slice = self.error_origin
+            if error_task == task and error_slice >= first_slice:
+                self.error = DataError(error.reason, column=error.column)
 
 
 def _count_left(counts: RowCounts) -> int:
@@ -135,6 +145,7 @@ class SliceLedger:
             task.min_rows = sum(astuple(task.counts()))
             task.diverged_at = index if task.diverged_at is None else min(index, task.diverged_at)
             del task.slices[index:]
+            write.forget_files(attempt.task, index)
             write.add_reason("Ray retried a task, which then yielded other rows")
         elif earlier is not None and earlier.stage is _Stage.REPORTED:
             return Claim(done=True)
@@ -152,6 +163,7 @@ class SliceLedger:
 
     def report(self, attempt: Attempt, index: int, report: Report) -> None:
         """Record a claimed slice's outcome and error in one step: the error may name its file."""
+        write = self._find_write(attempt)
         task = self._find_task(attempt)
         task.files_end = index + 1
         part = task.slices[index]
@@ -159,8 +171,9 @@ class SliceLedger:
         part.counts = report.counts
         part.saved = _count_left(report.counts) if report.saved else 0
         for reason in report.reasons:
-            self._find_write(attempt).add_reason(reason)
-        if report.error is not None:
+            write.add_reason(reason)
+        if report.error is not None and write.error is None:
+            write.error_origin = (attempt.task, index)
             self.stop(attempt.write, report.error)
 
     def finish(self, attempt: Attempt) -> RowCounts:

@@ -194,17 +194,24 @@ def _close_ledger(sink: Sink) -> tuple[Summary | None, BaseException | None]:
         return None, error
 
 
+def _describe(error: BaseException | None) -> str:
+    if error is None or isinstance(error, RowsLeftError):
+        return ""
+    detail = getattr(error, "cause", error)  # Ray's wrapper prints a whole traceback.
+    return f"{type(detail).__name__}: {detail}".removesuffix(": ")
+
+
 def _conclude(sink: Sink, ended_by: BaseException | None) -> RowCounts:
     """Return the counts of a complete write, and raise with them otherwise."""
     summary, late = _close_ledger(sink)
-    lost = (None, None, ["the actor that kept the counts died"], 0)
+    lost = (None, None, ["the counts could not be fetched from their actor"], 0)
     counts, stopped_by, reasons, unsaved = summary or lost
     cause = stopped_by or ended_by or late
     if cause is None and counts is not None and counts == RowCounts(counts.completed):
         return counts
-    if cause is not None and not isinstance(cause, RowsLeftError):
-        detail = getattr(cause, "cause", cause)  # Ray's wrapper prints a whole traceback.
-        reasons = [f"{type(detail).__name__}: {detail}".removesuffix(": "), *reasons]
+    # A job that continues after an error, to save the remaining rows, can be ended by another.
+    errors = [stopped_by, ended_by] if stopped_by else [cause]
+    reasons = [*filter(None, map(_describe, errors)), *reasons]
     path = None if sink.store is None else sink.store.path
     if path is not None and unsaved:
         reasons = [*reasons, f"{unsaved} of the rows that were not completed could not be saved"]

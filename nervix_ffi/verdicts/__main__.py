@@ -5,13 +5,18 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import closing
-from datetime import datetime
 
 from nervix_ffi._util import one_line, use_utf8_pipes
-from nervix_ffi.verdicts._journal import (
-    _SECTIONS,
-)
 from nervix_ffi.verdicts._store import JournalFile
+
+_SECTIONS = {
+    "state = 'undetermined'": "may have been accepted: check, then call journal.resolve",
+    "state = 'rejected' AND compensation = 'unfinished'": (
+        "not compensated: compensate manually, then call journal.mark_compensated"
+    ),
+    "state = 'waiting'": "queued",
+    "state = 'sent'": "in flight",
+}
 
 
 def main() -> None:
@@ -26,7 +31,7 @@ def main() -> None:
             if records:
                 print(f"\n{title}")
             for record in records:
-                written = datetime.fromtimestamp(record.written_at).isoformat(" ", "seconds")
+                written = record.written_at.to_datetime().astimezone().isoformat(" ", "seconds")
                 columns = record.batch_id, written, record.destination, record.kind, record.note
                 print(one_line("  " + "  ".join(columns)))
                 if record.code:

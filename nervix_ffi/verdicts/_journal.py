@@ -12,7 +12,7 @@ from datetime import datetime
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
-from nervix_ffi import BatchData, Producer, Session, Statement, library
+from nervix_ffi import BatchData, Producer, Session, Statement, Timestamp, library
 from nervix_ffi._util import call_handler, check_callback, printable_text
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.errors import (
@@ -34,10 +34,13 @@ from nervix_ffi.verdicts._sender import (
 from nervix_ffi.verdicts._store import POLL_S, Countdown, JournalFile, Record
 
 #: The clock skew allowed between a client and whatever enforces deadlines.
-_SKEW_S = 120.0
+_SKEW_NS = 120 * 10**9
 
 #: How long Nervix keeps the outcome of a command by default (Client manual, E-4).
-_COMMAND_LIFETIME_S = 900.0
+_COMMAND_LIFETIME_NS = 900 * 10**9
+
+#: SQLite's largest integer. A later deadline, such as ``datetime.max``, is stored as this.
+_MAX_NS = 2**63 - 1
 
 #: How long to wait for the health URL, and for writes in flight after an exception.
 _BRIEF_S = 2.0
@@ -255,7 +258,7 @@ class WriteJournal:
         kind: str = "",
         note: str = "",
         idempotent: bool = False,
-        expires_at: datetime | None = None,
+        expires_at: Timestamp | datetime | None = None,
         cast: bool = False,
         timeout: float | None = None,
     ) -> Write:
@@ -270,7 +273,8 @@ class WriteJournal:
             kind: Selects the handler registered with ``add_compensation``.
             note: Text to store with the write, such as an order ID.
             idempotent: Whether to resend the batch if its outcome is lost (Client manual, P-5).
-            expires_at: The deadline. It has an effect only with ``deadlines_enforced``.
+            expires_at: The deadline, as a Timestamp or a timezone-aware datetime. It has an effect
+                only with ``deadlines_enforced``.
             cast: Whether to convert columns of other types.
             timeout: Seconds to wait for credit. After that, the batch is sent in the background.
 
@@ -310,7 +314,7 @@ class WriteJournal:
             note=note,
             data=data,
             idempotent=idempotent,
-            expires_at=None if expires_at is None else expires_at.timestamp(),
+            expires_at=None if expires_at is None else _to_nanoseconds(expires_at),
         )
         self._file.until(
             lambda: (
@@ -515,9 +519,14 @@ class WriteJournal:
             id=write.batch_id,
         )
 
-    def prune(self, before: datetime) -> None:
-        """Delete accepted writes recorded earlier than ``before``. By default all are kept."""
-        self._file.remove("state = 'accepted' AND written_at < :before", before=before.timestamp())
+    def prune(self, before: Timestamp | datetime) -> None:
+        """Delete old accepted writes, which are otherwise kept forever.
+
+        Args:
+            before: A Timestamp or a timezone-aware datetime. Writes recorded since then stay.
+        """
+        old = "state = 'accepted' AND written_at < :before"
+        self._file.remove(old, before=_to_nanoseconds(before))
 
     def _writes(self, where: str, **params: object) -> list[Write]:
         ids = self._file.ids(f"{where} ORDER BY number", **params)
@@ -597,13 +606,13 @@ class WriteJournal:
             ("attempts = 0", Result("expired", "the command could not be sent for 15 minutes")),
             ("attempts > 0", Result("outcome_unknown", "there was no reply for 15 minutes")),
         ):
-            cutoff = time.time() - _COMMAND_LIFETIME_S
+            cutoff = time.time_ns() - _COMMAND_LIFETIME_NS
             self._sender.record_all(result, f"{old} AND {attempts}", cutoff=cutoff)
         if self.deadlines_enforced:
             self._sender.record_all(
                 Result("expired", "its deadline has passed"),
                 "state = 'waiting' AND expires_at <= :cutoff",
-                cutoff=time.time() - 2 * _SKEW_S,
+                cutoff=time.time_ns() - 2 * _SKEW_NS,
             )
 
     def _release(self, process: str) -> None:
@@ -638,11 +647,7 @@ def _require_blocking(target: object, *classes: type) -> None:
         )
 
 
-_SECTIONS = {
-    "state = 'undetermined'": "may have been accepted: check, then call journal.resolve",
-    "state = 'rejected' AND compensation = 'unfinished'": (
-        "not compensated: compensate manually, then call journal.mark_compensated"
-    ),
-    "state = 'waiting'": "queued",
-    "state = 'sent'": "in flight",
-}
+def _to_nanoseconds(timestamp: Timestamp | datetime) -> int:
+    if not isinstance(timestamp, (Timestamp, datetime)):  # A bare number has no unit.
+        raise TypeError(f"pass a datetime or a Timestamp, not {type(timestamp).__name__}")
+    return max(-_MAX_NS, min(int(Timestamp(timestamp)), _MAX_NS))

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field, fields
 from queue import Empty, SimpleQueue
 from typing import IO, Any, TypeVar
 
+from nervix_ffi import Timestamp
 from nervix_ffi._util import make_private, register_at_fork, try_lock
 from nervix_ffi.errors import ClosedError, Error, InvalidArgumentError
 
@@ -41,8 +42,8 @@ CREATE TABLE writes (
     note TEXT NOT NULL,
     data BLOB NOT NULL,
     idempotent INTEGER NOT NULL,
-    written_at REAL NOT NULL,
-    expires_at REAL,
+    written_at INTEGER NOT NULL,
+    expires_at INTEGER,
     state TEXT NOT NULL DEFAULT 'waiting',
     attempts INTEGER NOT NULL DEFAULT 0,
     attempted_at REAL NOT NULL DEFAULT 0, -- on the monotonic clock of the owning process
@@ -78,8 +79,8 @@ class Record:
         kind: Selects the compensation handler.
         note: The application's own text.
         data: The Arrow IPC stream or the statement. Empty once the server has accepted it.
-        written_at: When the write was recorded, in seconds since the Unix epoch.
-        expires_at: The deadline, in seconds since the Unix epoch.
+        written_at: When the write was recorded.
+        expires_at: The deadline, if the write has one.
         state: ``waiting``, ``sent``, ``undetermined``, ``accepted`` or ``rejected``.
         attempts: How many times the write was sent.
         code: The machine-readable result of the last attempt.
@@ -93,8 +94,8 @@ class Record:
     kind: str
     note: str
     data: bytes | str = field(repr=False)  # May contain passwords and SENSITIVE values.
-    written_at: float
-    expires_at: float | None
+    written_at: Timestamp
+    expires_at: Timestamp | None
     state: str
     attempts: int
     code: str
@@ -103,7 +104,15 @@ class Record:
     compensation: str | None
 
 
-_RECORD_COLUMNS = ", ".join(column.name for column in fields(Record))
+_RECORD_COLUMNS = [column.name for column in fields(Record)]
+
+
+def _read_record(row: tuple[Any, ...]) -> Record:
+    values = dict(zip(_RECORD_COLUMNS, row))
+    for name in ("written_at", "expires_at"):
+        if values[name] is not None:
+            values[name] = Timestamp(values[name])
+    return Record(**values)
 
 
 class Countdown:
@@ -120,7 +129,7 @@ class Countdown:
 
 
 class JournalFile:
-    """An open journal. In SQL, ``:process`` is this process and ``:now`` is the current time."""
+    """An open journal. In SQL, ``:process`` is this process and ``:now`` the time in ns."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         # Lock files are named after the journal, so every process must use the same path.
@@ -223,7 +232,7 @@ class JournalFile:
             raise JournalError(f"the journal {self.path} cannot be used: {error}") from error
 
     def _execute(self, sql: str, **params: object) -> list[Any]:
-        params |= {"process": self.process, "now": time.time()}
+        params |= {"process": self.process, "now": time.time_ns()}
         return self._with_db(lambda db: db.execute(sql, params).fetchall())
 
     def _write(self, sql: str, **params: object) -> bool:
@@ -292,7 +301,9 @@ class JournalFile:
 
     def records(self, where: str, **params: object) -> list[Record]:
         """Return the matching writes."""
-        return [Record(*row) for row in self.select(_RECORD_COLUMNS, where, **params)]
+        return [
+            _read_record(row) for row in self.select(", ".join(_RECORD_COLUMNS), where, **params)
+        ]
 
     def change(self, changes: str, where: str, **params: object) -> bool:
         """Update the matching writes, and return whether there were any."""

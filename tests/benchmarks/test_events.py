@@ -29,6 +29,7 @@ def test_rows(compare, event_rows, events, parser, goal):
     rows = [{"id": n, "value": n / 7} for n in range(1, event_rows + 1)]
     text = b"".join(orjson.dumps(row) + b"\n" for row in rows) * events
     count = event_rows * events
+    mode = "r" if parser is json else "rb"  # What the parser reads fastest.
 
     def ours():
         node.control("flood_frames", session=session_id, frames=[frame], rounds=events)
@@ -47,7 +48,7 @@ def test_rows(compare, event_rows, events, parser, goal):
         socket.create_server(("127.0.0.1", 0)) as listener,
         socket.create_connection(listener.getsockname()) as sender,
         listener.accept()[0] as receiver,
-        receiver.makefile("rb") as lines,
+        receiver.makefile(mode) as lines,
     ):
         node.publish("quiet", rows)
         frame = base64.b64encode(subscription.next(timeout=TIMEOUT_S).frame).decode()

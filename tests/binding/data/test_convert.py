@@ -1,4 +1,4 @@
-"""Building batches from Arrow exporters. Value conversion is tested in ``files/``."""
+"""Building batches from Arrow exporters. Value conversion is tested in ``features/load/``."""
 
 from __future__ import annotations
 

@@ -100,6 +100,7 @@ def test_backup_replaces_file_atomically(session: nervix_ffi.Session, target: Pa
     assert no_temp_files(target.parent, target)
     assert len(report.digest) == 64
     assert report.retained_until > report.captured_at
+    assert type(report.retained_until) is type(report.captured_at) is nervix_ffi.Timestamp
     assert report.with_resources
     (domain,) = report.domains
     assert (domain.domain, domain.cut in ("QUIESCED", "LIVE")) == ("lab", True)
@@ -303,7 +304,7 @@ def test_restore_under_new_name(session: nervix_ffi.Session, archive: Path) -> N
         "lab",
         "copy",
         1,
-        "STOPPED",
+        "stopped",
     )
     assert {step.outcome for step in report.steps} == {"APPLIED"}
     assert "copy: stopped" in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message

@@ -23,8 +23,6 @@ from tests.support import (
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
-CHUNK = 64 * 1024
-
 
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:

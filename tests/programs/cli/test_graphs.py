@@ -47,6 +47,8 @@ def test_plan_then_apply(nervix: Nervix, change: Path) -> None:
     planned = nervix("plan", change)
     assert planned.returncode == 0
     assert "DROP EMITTER ledger" in planned.stdout
+    assert "NO_PAUSE" not in planned.stdout
+    assert "NO_PAUSE" in nervix("plan", "--report", change).stdout
     assert nervix("graph", "--json").stdout == before
     assert nervix("apply", change).returncode == 1, "dropping a model needs --yes"
     assert nervix("apply", "--yes", change).returncode == 0

@@ -155,6 +155,34 @@ def test_bad_row_stops_the_write(shop: Shop, write: Any, tmp_path: Path, saved: 
         assert pyarrow.parquet.read_table(cause.file)["cents"][cause.row].as_py() == 1234
 
 
+def test_error_that_ends_the_saving_is_reported_too(write: Any, tmp_path: Path) -> None:
+    class Failing(Local):
+        def write_datasink(self, sink: Any, **_: object) -> None:
+            super().write_datasink(sink)
+            raise ZeroDivisionError("in a map")
+
+    error = incomplete(write, Failing(make_sales(["x"])), unprocessed_path=tmp_path)
+    assert (type(error.__cause__), error.unreached) == (DataError, True)
+    assert "ZeroDivisionError: in a map" in error.reason
+
+
+@pytest.mark.parametrize(("task", "index", "file"), [(0, 0, None), (0, 2, "bad"), (1, 0, "bad")])
+def test_error_names_no_file_that_a_retry_removed(task: int, index: int, file: str | None) -> None:
+    from nervix_ffi.ray._ledger import Attempt, Report, SliceLedger
+
+    ledger = SliceLedger()
+    ledger.open("write")
+    bad_row = DataError("not a number", file="bad", row=0, column="cents")
+    for attempt in (Attempt("write", 0, "id"), Attempt("write", 1, "id")):
+        ledger.begin(attempt)
+        for number, error in enumerate([None, bad_row, None]):
+            ledger.claim(attempt, number, b"first", 1)
+            ledger.report(attempt, number, Report(RowCounts(not_admitted=1), True, error, []))
+    ledger.claim(Attempt("write", task, "id"), index, b"other", 1)
+    reported: Any = ledger.close("write").error
+    assert (reported.file, reported.column) == (file, "cents")
+
+
 def test_checkpoint_needs_idempotent_and_complete_tasks(shop: Shop, write: Any) -> None:
     sales = Local(make_sales([1]), checkpoint=object())
     with pytest.raises(InvalidArgumentError, match="idempotent") as caught:

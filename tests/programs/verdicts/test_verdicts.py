@@ -272,8 +272,8 @@ def test_expired_reference_is_undetermined(
     node.control("cut")
     write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0)
     eventually(lambda: write.record.attempts)
-    later = time.time() + 901
-    monkeypatch.setattr(time, "time", lambda: later)
+    later = time.time_ns() + 901 * 10**9
+    monkeypatch.setattr(time, "time_ns", lambda: later)
     with pytest.raises(WriteUndetermined, match="15 min") as caught:
         write.wait(timeout=TIMEOUT_S)
     assert caught.value.code == "outcome_unknown"
@@ -297,24 +297,40 @@ def test_deadline_enforcement_is_opt_in(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The journal allows for clock skew on both sides."""
-    start = 2e9
-    monkeypatch.setattr(time, "time", lambda: start)
+    start = 2 * 10**18
+    monkeypatch.setattr(time, "time_ns", lambda: start)
     suspend(node, quick)
     with (
         WriteJournal(path) as journal,
         WriteJournal(f"{path}-2", deadlines_enforced=True) as strict,
     ):
-        deadline = datetime.fromtimestamp(start, timezone.utc)
+        deadline = datetime.fromtimestamp(start / 1e9, timezone.utc)
         late, expired = (
             instance.submit(quick, rows(1), expires_at=deadline) for instance in (journal, strict)
         )
-        monkeypatch.setattr(time, "time", lambda: start + 239)
+        monkeypatch.setattr(time, "time_ns", lambda: start + 239 * 10**9)
         strict._housekeeping()
         assert expired.record.state == "waiting"
-        monkeypatch.setattr(time, "time", lambda: start + 240)
+        monkeypatch.setattr(time, "time_ns", lambda: start + 240 * 10**9)
         assert rejection(expired).code == "expired"
         resume(node, quick)
         late.wait(timeout=TIMEOUT_S)
+
+
+def test_times_are_timestamps(quick: nervix_ffi.Producer, path: Path) -> None:
+    deadline = nervix_ffi.Timestamp(2 * 10**18 + 1)
+    with WriteJournal(path) as journal:
+        with pytest.raises(TypeError, match="Timestamp"):
+            journal.submit(quick, rows(1), expires_at=2_000_000_000)
+        with pytest.raises(ValueError, match="zone"):
+            journal.submit(quick, rows(1), expires_at=datetime(2030, 1, 1))
+        write = journal.submit(quick, rows(1), expires_at=deadline)
+        write.wait(timeout=TIMEOUT_S)
+        assert repr(write.record.expires_at) == repr(deadline)
+        journal.prune(write.record.written_at)
+        assert write.record.state == "accepted"
+        journal.prune(datetime.max.replace(tzinfo=timezone.utc))
+        assert not journal._file.ids("TRUE")
 
 
 # ---- connection state
