@@ -266,7 +266,8 @@ class Session(Uncopyable):
             Monotonic counters, which the guide "Logging and metrics" explains: ``connections``,
             ``connections_lost``, ``commands``, ``events``, ``rows``, ``rows_dropped``,
             ``batches_sent``, ``batches_completed``, ``batches_failed``, ``batches_unknown``,
-            ``deliveries``, ``settlements``, ``records_dropped`` and ``notices_dropped``.
+            ``deliveries``, ``settlements``, ``settlements_stale``, ``records_dropped`` and
+            ``notices_dropped``.
         """
         require("nxx_session_status", "stats()")
         return dict(self._status()["counts"])

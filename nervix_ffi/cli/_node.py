@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import shlex
 import socket
 import time
 import warnings
@@ -10,12 +10,12 @@ from contextlib import suppress
 
 import click
 
+from nervix_ffi import DataError
 from nervix_ffi._load.paths import detect_format
 from nervix_ffi.cli._common import FAILED, as_json, fail
-from nervix_ffi.cli._draft import draft_graph
+from nervix_ffi.cli._draft import draft_graph, relay_name
 from nervix_ffi.cli._output import out, print_json, print_status, safe_text
-from nervix_ffi.testing import DemoShop, LoopbackNode, PartialGraphWarning
-from nervix_ffi.testing._node import LoopbackError
+from nervix_ffi.testing import DemoShop, LoopbackError, LoopbackNode, PartialGraphWarning
 
 
 @click.command()
@@ -36,7 +36,7 @@ def node(file: str | None, port: int, json: bool) -> None:
     The node keeps everything in memory and runs no processors or connectors. Connector ingestors
     become client ingestors, which nervix load can feed.
     """
-    graph = draft_graph([file], {}) if file is not None and detect_format(file) else file
+    graph = _draft(file) if file is not None and detect_format(file) else file
     try:
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always", PartialGraphWarning)
@@ -59,6 +59,14 @@ def node(file: str | None, port: int, json: bool) -> None:
         fail(f"{error}{'; choose another port with --port' if _is_busy(port) else ''}", FAILED)
 
 
+def _draft(file: str) -> str:
+    try:
+        return draft_graph([file], {})
+    except DataError as error:
+        advice = "To pass options, write the graph with nervix draft, and give node that file."
+        fail(f"{error}\n{advice}", FAILED)
+
+
 def _is_busy(port: int) -> bool:
     with suppress(OSError, OverflowError), socket.create_connection(("127.0.0.1", port), timeout=1):
         return True
@@ -70,9 +78,9 @@ def _show_hints(server: str, port: int, graph: str | None, file: str | None) -> 
     hints = ["graph", ""]
     if graph is None:
         hints = [f"-d shop {hint}" for hint in ("watch sales", "load till FILE", *hints)]
-    elif graph != file:
-        names = re.findall(r"(?:RELAY|INGESTOR) (\w+)", graph)
-        hints = [f"watch {names[0]}", f"load {names[1]} {file or 'FILE'}", *hints]
+    elif file is not None and graph != file:
+        relay = relay_name(file)
+        hints = [f"watch {relay}", f"load {relay}_in {shlex.quote(file)}", *hints]
     for hint in hints:
         out.print(
             safe_text(f"  nervix{'' if port == 47391 else f' -s {server}'} {hint}".rstrip()),

@@ -113,7 +113,7 @@ class Shell:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._in_transaction = False
-        #: The last execution, if its outcome is unknown.
+        #: The latest execution whose outcome is unknown.
         self._uncertain: Execution | None = None
         self._shortcuts: dict[str, tuple[Callable[[str], object], str, str]] = {
             "\\l": (self._list_domains, "", "list domains"),
@@ -153,8 +153,8 @@ class Shell:
             except EOFError:
                 break
             except KeyboardInterrupt as stop:
-                self._uncertain = getattr(stop, "execution", None)
-                if self._uncertain is not None:
+                if (execution := getattr(stop, "execution", None)) is not None:
+                    self._uncertain = execution
                     print_status(
                         "Interrupted. The statement may still take effect: use \\r to check.",
                         "yellow",
@@ -162,8 +162,10 @@ class Shell:
             except Error as error:
                 if isinstance(error, CommandFailed):
                     self._note_transaction(error.outcome)
-                execution = error.execution if exit_status(error) == UNKNOWN else None
-                self._uncertain = execution if isinstance(execution, Execution) else None
+                if exit_status(error) == UNKNOWN and isinstance(error.execution, Execution):
+                    self._uncertain = error.execution
+                elif isinstance(error, CommandFailed) and error.execution is self._uncertain:
+                    self._uncertain = None
                 print_status(str(error), "red")
             except (OSError, ValueError) as error:
                 print_status(str(error), "red")

@@ -422,4 +422,4 @@ def test_invalid_archive_file(session: nervix_ffi.Session, tmp_path: Path) -> No
 def test_archives_example(root: Path) -> None:
     result = run_python(root / "examples" / "archives.py")
     assert result.returncode == 0, result.stderr
-    assert result.stdout.splitlines()[-1] == "shop is back as copy, STOPPED"
+    assert result.stdout.splitlines()[-1] == "shop is back as copy, stopped"

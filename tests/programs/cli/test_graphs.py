@@ -42,6 +42,14 @@ def test_a_file_loads_into_its_drafted_graph(nervix: Nervix, tmp_path: Path) -> 
         assert producer.load(path, rename={"Price": "cents"}).rows == 1
 
 
+def test_node_names_the_command_that_has_read_options(nervix: Nervix, tmp_path: Path) -> None:
+    path = tmp_path / "headless.csv"
+    path.write_text("1,2\n3,4\n")
+    refused = nervix("node", path, "--port", "0")
+    assert refused.returncode == 1
+    assert "nervix draft" in refused.stderr
+
+
 def test_plan_then_apply(nervix: Nervix, change: Path) -> None:
     before = nervix("graph", "--json").stdout
     planned = nervix("plan", change)

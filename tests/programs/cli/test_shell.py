@@ -51,6 +51,8 @@ def test_ctrl_c_interrupts_only_the_statement(shell: Terminal, node: LoopbackNod
     shell.type(CTRL_C)
     shell.expect("\\r to check")
     node.control("release")
+    shell.enter("SHOW CREATE SCHEMA missing;")
+    shell.expect("ended FAILED")
     shell.enter("\\r")
     shell.expect("stored model 'refund'")
     shell.type("half a stat" + CTRL_C)
