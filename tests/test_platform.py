@@ -49,7 +49,8 @@ def test_asyncio_wakes_calls(
         async with aio.connect(node.uri, domain="shop") as session:
             await asyncio.gather(*(session.execute("SHOW INGESTORS;") for _ in range(100)))
 
-    threads, loop = set(threading.enumerate()), new_loop()
+    threads = set(threading.enumerate())
+    loop = new_loop()
     loop.run_until_complete(asyncio.wait_for(main(), 60))
     loop.close()
     for thread in set(threading.enumerate()) - threads:

@@ -24,7 +24,8 @@ class Client:
     """Uses a work queue in memory. The acknowledgements of a fetch are confirmed together."""
 
     def __init__(self, port: int, in_flight: int) -> None:
-        self._port, self._in_flight = port, in_flight
+        self._port = port
+        self._in_flight = in_flight
         self._loop = asyncio.new_event_loop()
         self._loop.run_until_complete(self._open())
 

@@ -104,7 +104,9 @@ def test_memory(
 
 
 def test_recording(compare: Compare, tmp_path: Path) -> None:
-    rate, seconds, path = 500_000, 6, tmp_path / "rows.parquet"
+    rate = 500_000
+    seconds = 6
+    path = tmp_path / "rows.parquet"
     rows = pa.table({"id": pa.array(range(5000), pa.uint64()), "note": ["a note"] * 5000})
 
     def record() -> float:

@@ -42,7 +42,8 @@ SECOND = 1_000_000_000
 PERIOD = SECOND // 10
 SKEW = SECOND // 100
 ORIGIN = 1_893_456_000 * SECOND  # 2030-01-01
-FIRST, LAST = -(2**63), 2**63 - 1
+FIRST = -(2**63)
+LAST = 2**63 - 1
 
 #: A paced domain that runs at twice the speed, and one that never started.
 GRAPH = """

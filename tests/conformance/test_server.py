@@ -74,7 +74,8 @@ def test_command_is_recovered_by_reference(loopback_node: LoopbackNode, session:
 def test_bound_filter_selects_rows(session: Session) -> None:
     with session.open_producer("till") as till:
         for row in ROWS:
-            where, values = "item = $1 AND cents = $2", [row["item"], row["cents"]]
+            where = "item = $1 AND cents = $2"
+            values = [row["item"], row["cents"]]
             with session.subscribe("sales", where=where, params=values) as sales:
                 till.send(ROWS, timeout=TIMEOUT_S)
                 assert sales.next(timeout=TIMEOUT_S).rows() == [row]
@@ -122,7 +123,8 @@ def test_incomplete_graph_fails_its_plan(session: Session) -> None:
 
 
 def test_backup_can_be_restored(session: Session, tmp_path: Path) -> None:
-    path, name = str(tmp_path / "backup"), session.domain
+    path = str(tmp_path / "backup")
+    name = session.domain
     session.execute("BACKUP DOMAIN TO $1;", [path])
     outcome = session.execute(f"RESTORE DOMAIN {name} AS {name}_copy FROM $1 DRY RUN;", [path])
     assert outcome.restore is not None

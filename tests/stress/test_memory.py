@@ -118,7 +118,9 @@ def test_objects_are_freed_in_every_order() -> None:
             node.publish("readings", [reading(1, "note")], domain=DOMAIN)
             event = subscription.next(timeout=TIMEOUT_S)
             assert isinstance(event, Rows)
-            view, column, batch = event.frame, event.column("id"), event.to_arrow()
+            view = event.frame
+            column = event.column("id")
+            batch = event.to_arrow()
             alive = [session, execution, subscription, event, view, column, batch]
             del session, execution, subscription, event, view, column, batch
             if backwards:

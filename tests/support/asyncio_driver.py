@@ -82,7 +82,9 @@ class AsyncioDriver:
 
     def _run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         # Not a Future, which would replace some exceptions and keep the result alive.
-        values, errors, done = [], [], SimpleQueue()
+        values = []
+        errors = []
+        done = SimpleQueue()
 
         async def capture() -> None:
             try:

@@ -75,7 +75,9 @@ class ProxyConnection:
     """A proxied connection. Call its methods only on the proxy's thread."""
 
     def __init__(self, plan: FaultPlan, address: tuple[str, int], *, framed: bool) -> None:
-        self._act, self._after, self._most = plan.act, plan.after, plan.most
+        self._act = plan.act
+        self._after = plan.after
+        self._most = plan.most
         self._address = address
         #: Forward only whole frames to the client, so that others can be injected between them.
         self._framed = framed and plan.after is None
@@ -253,7 +255,8 @@ class Proxy:
         self.lines: list[ProxyConnection] = []
         self._all: list[ProxyConnection] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
-        scheme, port = urlsplit(upstream).scheme, self._listener.getsockname()[1]
+        scheme = urlsplit(upstream).scheme
+        port = self._listener.getsockname()[1]
         self.uri = f"{scheme}://127.0.0.1:{port}"
         self._loop = asyncio.new_event_loop()
         self._stop = asyncio.Event()

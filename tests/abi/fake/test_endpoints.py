@@ -88,7 +88,8 @@ def test_failed_outcomes(
     for cause in causes:
         if cause is SubmissionRefusal.INVALID_BATCH:
             continue  # Covered by the defects.
-        code, expected = cause.value, {attribute: cause}
+        code = cause.value
+        expected = {attribute: cause}
         if attribute == "defect":
             code += 10
             expected["refusal"] = SubmissionRefusal.INVALID_BATCH

@@ -42,7 +42,8 @@ def test_execution_keeps_session_alive() -> None:
 
 
 def test_results_are_copied(session: Session) -> None:
-    outcome, page = session.execute("CREATE SUBSCRIPTION s TO r;"), session.suggest("é wo")
+    outcome = session.execute("CREATE SUBSCRIPTION s TO r;")
+    page = session.suggest("é wo")
     assert live_objects() == {"session": 1}
     session.close()
     assert live_objects() == {}

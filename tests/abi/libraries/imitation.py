@@ -21,7 +21,8 @@ SOURCE = Path(__file__).with_suffix(".c")
 
 def _forwarders() -> str:
     """Return C source that defines `base_<name>` for each function, and the unchanged exports."""
-    source, render = SOURCE.read_text(encoding="utf-8"), CGenerator().visit
+    source = SOURCE.read_text(encoding="utf-8")
+    render = CGenerator().visit
     declarations = build_ffi.read_declarations(*build_ffi.HEADERS)
     objects = "|".join(re.findall(r"typedef struct (\w+)", declarations))
     lines = []
@@ -31,7 +32,8 @@ def _forwarders() -> str:
             continue
         returns, parameters = render(function.type), render(function.args)
         names = [parameter.name for parameter in function.args.params if parameter.name]
-        arguments, after = [], ""
+        arguments = []
+        after = ""
         for argument, parameter in zip(names, function.args.params, strict=False):
             if re.fullmatch(rf"({objects}) \*\*", render(parameter.type)):
                 arguments.append(f"{argument} ? (void *)&written : NULL")

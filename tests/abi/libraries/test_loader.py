@@ -30,7 +30,8 @@ def test_missing_file(import_with: Any, tmp_path: Path) -> None:
 def test_missing_function(
     import_with: Any, imitations: dict[int, Path], tmp_path: Path, generation: int, function: str
 ) -> None:
-    name, path = function.encode(), tmp_path / "incomplete.so"
+    name = function.encode()
+    path = tmp_path / "incomplete.so"
     path.write_bytes(imitations[generation].read_bytes().replace(name, name.upper()))
     with pytest.raises(ImportError) as caught, import_with(path):
         pass

@@ -108,7 +108,8 @@ def test_reads_outlast_an_outage(
 
 def test_interrupted_subscribe_is_uncertain(nervix: Any, node: LoopbackNode, session: Any) -> None:
     node.control("delay", kind="SubscribeRequest", when="after")
-    execution, cancel = session.prepare("CREATE SUBSCRIPTION watch TO sales;"), nervix.CancelToken()
+    execution = session.prepare("CREATE SUBSCRIPTION watch TO sales;")
+    cancel = nervix.CancelToken()
     run = BackgroundCall(lambda: execution.run(cancel=cancel))
     wait(node, subscriptions=1)
     cancel.trigger()

@@ -63,7 +63,9 @@ def test_seeds_and_timeouts(nervix: Any, node: LoopbackNode) -> None:
 
 
 def test_tls(nervix: Any, tmp_path: Path) -> None:
-    ca, ca_file, pem = trustme.CA(), tmp_path / "ca.pem", tmp_path / "node.pem"
+    ca = trustme.CA()
+    ca_file = tmp_path / "ca.pem"
+    pem = tmp_path / "node.pem"
     ca.cert_pem.write_to_path(ca_file)
     ca.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     trustme.CA().cert_pem.write_to_path(tmp_path / "other.pem")
@@ -247,7 +249,8 @@ def test_exception_detaches_clock(nervix: Any, session: Any, monkeypatch: Any) -
 
 
 def test_interrupted_detach_ends_clock(nervix: Any, node: LoopbackNode, session: Any) -> None:
-    clock, cancel = session.attach_clock(), nervix.CancelToken()
+    clock = session.attach_clock()
+    cancel = nervix.CancelToken()
     node.control("delay", kind="DetachDomainClockRequest", when="after")
     detach = BackgroundCall(lambda: session.execute("DETACH DOMAIN CLOCK;", cancel=cancel))
     wait(node, held=1)
@@ -379,7 +382,8 @@ def test_backup_and_restore(session: Any, tmp_path: Path) -> None:
 
 def test_timeout_then_recovery(nervix: Any, node: LoopbackNode, session: Any) -> None:
     node.control("delay", kind="CommandRequest", when="after")
-    execution, cancel = session.prepare("CREATE SCHEMA late (n I64);"), nervix.CancelToken()
+    execution = session.prepare("CREATE SCHEMA late (n I64);")
+    cancel = nervix.CancelToken()
     run = BackgroundCall(lambda: execution.run(cancel=cancel))
     wait(node, held=1)
     cancel.trigger()

@@ -103,7 +103,8 @@ def arrow_array(kind: Any, values: list[Any]) -> pa.Array:
         )
     ends = [0, *itertools.accumulate(len(value or []) for value in values)]
     flat = [item for value in values for item in value or []]
-    items, offsets = arrow_array(kind.element, flat), pa.array(ends, pa.int32())
+    items = arrow_array(kind.element, flat)
+    offsets = pa.array(ends, pa.int32())
     return pa.ListArray.from_arrays(
         offsets, items, type=kind.arrow(), mask=mask if None in values else None
     )
@@ -219,7 +220,8 @@ def test_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, na
 
 @pytest.mark.rule("P-3", "EC-3")
 def test_empty_and_maximum_size_batches(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    feed, receiver = producer(session, "gated"), consumer(session)
+    feed = producer(session, "gated")
+    receiver = consumer(session)
     assert feed.send([], timeout=TIMEOUT_S).completed
     submission = feed.submit(rows(*range(100)), timeout=TIMEOUT_S)
     actual: list[Any] = []
@@ -276,7 +278,8 @@ def test_delivery_to_arrow_is_zero_copy(
 
 @pytest.mark.rule("B-15")
 def test_delivery_batch_is_cached(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    feed, receiver = producer(session, "gated"), consumer(session)
+    feed = producer(session, "gated")
+    receiver = consumer(session)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = receiver.next(timeout=TIMEOUT_S)
     assert delivery.batch() is delivery.batch()
@@ -465,11 +468,9 @@ def test_invalid_fields(node: LoopbackNode, session: nervix_ffi.Session, fields:
 def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
     """Inherited handles are closed in the child only, and the child can open its own."""
     session = connect(node)
-    feed, receiver, other_producer = (
-        producer(session, "gated"),
-        consumer(session),
-        producer(session),
-    )
+    feed = producer(session, "gated")
+    receiver = consumer(session)
+    other_producer = producer(session)
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = receiver.next(timeout=TIMEOUT_S)
     batch = delivery.batch()

@@ -197,7 +197,8 @@ def test_fast_paths_agree_with_the_conversion_table(kind: str) -> None:
 
 
 def test_conversions_keep_reference_counts() -> None:
-    text, schema = "x" * len(VALUES), Schema("s STRING, n U8")
+    text = "x" * len(VALUES)
+    schema = Schema("s STRING, n U8")
     before = sys.getrefcount(text)
     for last in (1, text):
         with suppress(DataError):
@@ -230,7 +231,8 @@ def test_pydantic_dataclass_ignores_aliases_and_hides_refused_values(strict: boo
     class Card:
         pin: str = pydantic.Field("", alias="code", max_length=4)
 
-    schema, secret = Schema("pin STRING SENSITIVE"), "hunter2"
+    schema = Schema("pin STRING SENSITIVE")
+    secret = "hunter2"
     assert Batch.from_data(schema, [{"pin": "1234"}]).rows(Card)[0].pin == "1234"
     with pytest.raises(DataError) as caught:
         Batch.from_data(schema, [{"pin": secret}]).rows(Card)

@@ -451,7 +451,8 @@ def test_unknown_batch_is_not_resent(node: LoopbackNode, cause: str, done: bool)
 @pytest.mark.rule("B-14", "P-7", "N-3")
 def test_submission_stays_in_flight_after_interrupted_wait(node: LoopbackNode) -> None:
     with connect(node) as session:
-        receiver, sender = consumer(session), producer(session, "gated")
+        receiver = consumer(session)
+        sender = producer(session, "gated")
         error = capture_error(lambda: sender.send(rows(1), timeout=0.5))
         assert isinstance(error, nervix_ffi.DeadlineError)
         assert not re.search(CLAIMS_CERTAINTY, str(error))

@@ -81,7 +81,8 @@ def session(each_api, node):
 @pytest.fixture
 def leave(each_api, way, node, session, monkeypatch):
     """Make a call and leave it. Return its exception, or its result if it recovered."""
-    token, waiting = nervix_ffi.CancelToken(), threading.Event()
+    token = nervix_ffi.CancelToken()
+    waiting = threading.Event()
     results, interrupters = [], []
     monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", 0)
 

@@ -75,9 +75,11 @@ def test_string_is_one_token(value: str) -> None:
 def test_round_trip(server: LoopbackNode, client: Session, case: tuple[str, Any]) -> None:
     kind, value = case
     if kind in ("I8", "U64"):
-        where, values = f"v = $1 AS {kind}", [value]
+        where = f"v = $1 AS {kind}"
+        values = [value]
     else:
-        where, values = "v = $1 AND v IN $2", [value, [value]]
+        where = "v = $1 AND v IN $2"
+        values = [value, [value]]
     with client.subscribe(f"r_{kind}", where=f"n = 1 OR {where} // end", params=values) as rows:
         server.publish(f"r_{kind}", [{"n": n, "v": value} for n in (0, 1)], domain="shop")
         assert next(rows.rows())["n"] == 0

@@ -898,7 +898,8 @@ def test_producer_outlives_session_object(node: LoopbackNode) -> None:
 def test_endpoints_retain_nothing_after_settlement(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    feeding, receiver = producer(session, "gated"), consumer(session)
+    feeding = producer(session, "gated")
+    receiver = consumer(session)
     submissions = [feeding.submit(rows(number), timeout=TIMEOUT_S) for number in range(8)]
     wait(node, outstanding_batches=8)
     assert describe(node, "INGESTOR gated")["outstanding batches"] == "8"

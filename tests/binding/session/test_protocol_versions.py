@@ -111,7 +111,8 @@ def test_relay_change_during_outage_ends_subscription() -> None:
         " CREATE RELAY readings SCHEMA s UNBRANCHED; START;"
     )
     with LoopbackNode(load=graph.format("id U32"), protocol="nxel") as node:
-        port, session = node.uri.rpartition(":")[2], connect(node)
+        port = node.uri.rpartition(":")[2]
+        session = connect(node)
         readings = session.subscribe("readings")
     with (
         session,

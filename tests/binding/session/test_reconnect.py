@@ -180,7 +180,8 @@ def test_refused_restoration_is_reported_and_retried(
     with connect(node) as session:
         clock = session.attach_clock(timeout=TIMEOUT_S)
         subscription = session.subscribe("readings")
-        receiver, sender = consumer(session), producer(session)
+        receiver = consumer(session)
+        sender = producer(session)
         node.control("refuse_subscribe", count=refusals, message="not now")
         override_reply(node, "AttachDomainClockRequest", "RequestFailed", count=refusals)
         for kind in ("OpenIngestorRequest", "OpenEmitterRequest"):
@@ -439,7 +440,8 @@ def test_restoration_order(node: LoopbackNode, when: str) -> None:
             session.subscribe("readings", name="first"),
             session.subscribe("sites", name="second"),
         )
-        gated_producer, receiver = producer(session, "gated"), consumer(session)
+        gated_producer = producer(session, "gated")
+        receiver = consumer(session)
         with session.transaction(DOMAIN) as transaction:
             transaction.execute("CREATE SCHEMA zero (id U32);", timeout=TIMEOUT_S)
             node.control("cut", direction="in", when=when, kind="CommandRequest")

@@ -35,7 +35,9 @@ from tests.support import (
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.usefixtures("each_api")
 def test_mixed_reads_lose_nothing(node: LoopbackNode, seed: int) -> None:
-    chance, total, ids = random.Random(seed), 0, []
+    chance = random.Random(seed)
+    total = 0
+    ids = []
     with (
         connect(node) as session,
         session.subscribe("readings") as readings,

@@ -67,7 +67,8 @@ def parse_type(text: str) -> Type:
 
 def split_top_level(text: str) -> list[str]:
     """Split at the commas that are outside angle brackets."""
-    parts, depth = [""], 0
+    parts = [""]
+    depth = 0
     for character in text:
         depth += {"<": 1, ">": -1}.get(character, 0)
         if character == "," and depth == 0:

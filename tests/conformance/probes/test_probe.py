@@ -61,7 +61,8 @@ def test_io_probe_releases_everything() -> None:
 @pytest.mark.rule("R-3", "R-4", "R-5", "B-4", "B-6")
 @pytest.mark.parametrize("name", ["keys", "lists", "many"])
 def test_rows_probe_on_other_relays(name: str) -> None:
-    relay, batches = golden.read_scenario(name).relay, golden.batches(name)
+    relay = golden.read_scenario(name).relay
+    batches = golden.batches(name)
     report = []
     with start_node(name) as node:
         rows = str(sum(map(len, batches)))

@@ -47,7 +47,8 @@ def test_wire_schema(root: Path, protocol: str, folder: str) -> None:
         head = f"{kind}{name}{':ubyte' if kind == 'enum' else ''}"
         expected[head] = [member + FIELD_FLAGS[flag] for member, flag in members]
 
-    declared, roots = {}, []
+    declared = {}
+    roots = []
     for path in (root / "core" / "wire" / "schema" / folder).glob("*.fbs"):
         code = re.sub(r"\s+", "", read_code(path))
         assert not re.search(r"[(,](id:|deprecated)", code), "these attributes renumber fields"

@@ -18,11 +18,15 @@ def serve_s3(root: Path) -> Iterator[int]:
         def do_GET(self) -> None:
             url = urlsplit(self.path)
             path = root / unquote(url.path).strip("/")
-            status, body, headers = 404, b"", {}
+            status = 404
+            body = b""
+            headers = {}
             if path.parent == root:
-                status, body = 200, _list_bucket(path, parse_qs(url.query).get("prefix", [""])[0])
+                status = 200
+                body = _list_bucket(path, parse_qs(url.query).get("prefix", [""])[0])
             elif path.is_file():
-                status, body = 200, path.read_bytes()
+                status = 200
+                body = path.read_bytes()
                 if span := self.headers.get("Range"):
                     first, last = map(int, span.removeprefix("bytes=").split("-"))
                     headers["Content-Range"] = f"bytes {first}-{last}/{len(body)}"

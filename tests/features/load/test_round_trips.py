@@ -71,7 +71,8 @@ def test_every_type_round_trips_in_every_format(
     fields = list(shapes)[: data.draw(st.sampled_from([4, 1]))]
     row = st.fixed_dictionaries({field[0]: shapes[field] for field in fields})
     rows = [dict(sorted(drawn.items())) for drawn in data.draw(st.lists(row, max_size=4))]
-    schema, suffix = Schema(", ".join(fields)), data.draw(st.sampled_from(["", ".gz", ".zst"]))
+    schema = Schema(", ".join(fields))
+    suffix = data.draw(st.sampled_from(["", ".gz", ".zst"]))
     for file_format in FORMATS:
         path = tmp_path / f"rows.{file_format}{suffix}"
         with FileWriter(path, file_format, schema) as writer:
@@ -125,7 +126,8 @@ def test_any_csv_table_loads_into_its_draft(
     block: int,
 ) -> None:
     columns = [st.none() | data.draw(st.sampled_from(CELLS)) for _ in header]
-    rows, path = data.draw(st.lists(st.tuples(*columns), max_size=4)), tmp_path / "table.csv"
+    rows = data.draw(st.lists(st.tuples(*columns), max_size=4))
+    path = tmp_path / "table.csv"
     with path.open("w", newline="", encoding=encoding) as file:
         csv.writer(file, delimiter=delimiter, quoting=quoting).writerows([header, *rows])
     # Only a single column, or names that contain delimiters, leave the delimiter open.
@@ -217,7 +219,8 @@ def test_draft_keeps_a_pandas_index_with_data(tmp_path: Path, index: Any, column
 
 
 def test_logical_types_do_not_load_as_their_storage(tmp_path: Path) -> None:
-    path, key = tmp_path / "a.parquet", "00112233-4455-6677-8899-aabbccddeeff"
+    path = tmp_path / "a.parquet"
+    key = "00112233-4455-6677-8899-aabbccddeeff"
     for expression, fields, value in [
         ("INTERVAL '1 day 1 second'", None, 86_401 * 10**9),
         (f"'{key}'::UUID", "n STRING OPTIONAL", key),
@@ -256,7 +259,8 @@ def test_redacted_columns_are_not_written_as_nulls(tmp_path: Path, file_format: 
             card = pa.field("card", pa.int64(), metadata={"nervix.redacted": "true"})
             return pa.record_batch([[1], [None]], pa.schema([("n", pa.int64()), card]))
 
-    schema, path = Schema("n I64, card I64 OPTIONAL SENSITIVE"), tmp_path / f"a.{file_format}"
+    schema = Schema("n I64, card I64 OPTIONAL SENSITIVE")
+    path = tmp_path / f"a.{file_format}"
     with FileWriter(path, file_format, schema, redacted=True) as writer:
         writer.add(Event())  # type: ignore[arg-type]
     if file_format in ("parquet", "arrow"):

@@ -243,7 +243,8 @@ def test_ignore_extra_does_not_hide_wrong_names(
 
 def test_pandas_index_in_metadata_does_not_become_nulls(tmp_path: Path) -> None:
     frame = pd.DataFrame({"n": [2, 1]}, pd.RangeIndex(7, 9, name="ID"))
-    table, fields = pa.Table.from_pandas(frame), "n I64, id I64 OPTIONAL"
+    table = pa.Table.from_pandas(frame)
+    fields = "n I64, id I64 OPTIONAL"
     pq.write_table(table, tmp_path / "a.parquet")
     dataset = ds.dataset(tmp_path)
     for source in (table, table.sort_by("n"), dataset, dataset.scanner(), tmp_path):
@@ -281,7 +282,9 @@ def test_damaged_parquet_page_header_loses_no_rows(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("legacy", [False, True])
 def test_arrow_streams(tmp_path: Path, legacy: bool) -> None:
-    path, table, sink = tmp_path / "a.arrows", pa.Table.from_pylist(ROWS), io.BytesIO()
+    path = tmp_path / "a.arrows"
+    table = pa.Table.from_pylist(ROWS)
+    sink = io.BytesIO()
     options = pa.ipc.IpcWriteOptions(use_legacy_format=legacy)
     with pa.ipc.new_stream(sink, table.schema, options=options) as writer:
         writer.write(table)
@@ -333,7 +336,8 @@ def test_generator_may_reuse_its_objects() -> None:
             row["v"].append(row["n"])
             yield row
 
-    schema, expected = Schema("n I64, v VEC<I64>"), [{"n": 0, "v": [0]}, {"n": 1, "v": [0, 1]}]
+    schema = Schema("n I64, v VEC<I64>")
+    expected = [{"n": 0, "v": [0]}, {"n": 1, "v": [0, 1]}]
     assert read(rows(), schema) == Batch.from_data(schema, rows()).rows() == expected
 
 

@@ -226,7 +226,9 @@ def test_forked_child_cannot_write(session):
 @pytest.mark.parametrize("ordered", [False, True])
 @pytest.mark.parametrize("sharers", ["threads", "tasks"])
 def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered):
-    count, failures, receipts = 2000, [], {}
+    count = 2000
+    failures = []
+    receipts = {}
     options = {
         "batch_rows": 25,
         "buffer_batches": 2,

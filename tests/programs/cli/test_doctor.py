@@ -47,7 +47,9 @@ def test_unreachable_server_and_unknown_domain(nervix: Nervix, node: LoopbackNod
 
 
 def test_untrusted_certificate_and_wrong_password(nervix: Nervix, tmp_path: Path) -> None:
-    authority, key, ca_file = trustme.CA(), tmp_path / "key.pem", tmp_path / "ca.pem"
+    authority = trustme.CA()
+    key = tmp_path / "key.pem"
+    ca_file = tmp_path / "ca.pem"
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(key))
     authority.cert_pem.write_to_path(str(ca_file))
     with LoopbackNode(load=GRAPH, tls_cert=key, tls_key=key, user="ada", password="right") as safe:

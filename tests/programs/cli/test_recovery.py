@@ -86,7 +86,8 @@ def test_piped_backup_fills_a_new_cluster(tmp_path: Path, monkeypatch: pytest.Mo
 def test_unfinished_transaction_is_refused(
     node: LoopbackNode, tmp_path: Path, prefix: str, from_file: bool
 ) -> None:
-    script, path = f"{prefix}BEGIN; CREATE SCHEMA lost (n I64);", tmp_path / "open.plexus"
+    script = f"{prefix}BEGIN; CREATE SCHEMA lost (n I64);"
+    path = tmp_path / "open.plexus"
     path.write_text(script)
     result = invoke(node, "run", str(path)) if from_file else invoke(node, "-c", script)
     assert result.exit_code != 0

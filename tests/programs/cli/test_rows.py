@@ -273,7 +273,8 @@ def test_csv_quickstart(started: Started, nervix: Nervix, tmp_path: Path) -> Non
 def test_signals_during_writes_leave_a_valid_file(
     node: LoopbackNode, started: Started, tmp_path: Path, name: str
 ) -> None:
-    path, number = tmp_path / "entries.parquet", getattr(signal, name)
+    path = tmp_path / "entries.parquet"
+    number = getattr(signal, name)
     inherited = signal.signal(number, signal.SIG_DFL)  # A background job may ignore it.
     watcher = started("watch", "entries", "-o", path)
     signal.signal(number, inherited)

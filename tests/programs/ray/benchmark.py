@@ -20,7 +20,8 @@ FILE_ROWS = 250_000
 @pytest.mark.filterwarnings("ignore")  # Ray's own.
 @pytest.mark.usefixtures("ray_cluster")
 def test_against_write_parquet(tmp_path: Path) -> None:
-    random, files = numpy.random.default_rng(0), []
+    random = numpy.random.default_rng(0)
+    files = []
     for number in range(10_000_000 // FILE_ROWS):
         cents = random.integers(0, 10**6, FILE_ROWS)
         table = pyarrow.table({"item": pyarrow.array(cents % 5000).cast("string"), "cents": cents})

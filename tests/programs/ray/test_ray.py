@@ -293,7 +293,8 @@ def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:
     with shop.node.connect() as session, session.open_producer("till") as till:
         batch = till.batch([{"item": "lamp", "cents": 1}])
         submission = till.submit(batch)
-        clock, execution = session.attach_clock(), session.prepare("STOP;")
+        clock = session.attach_clock()
+        execution = session.prepare("STOP;")
         handles = session, till, batch, submission, shop.sales, shop.sales.next(), clock, execution
         for handle in (*handles, clock.read(), nervix_ffi.CancelToken()):
             with pytest.raises(TypeError, match=r"process; \w+"):

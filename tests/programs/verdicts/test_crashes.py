@@ -51,7 +51,8 @@ def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> 
             start_python(PROGRAM, str(path), node.uri, place, str(number), str(first))
         )
         assert errors == ""
-        crashed, undone = read_records(path), noted(path, "undone")
+        crashed = read_records(path)
+        undone = noted(path, "undone")
         with connect(node) as session, WriteJournal(path) as journal:
             journal.on_rejected(lambda _: None)
             journal.add_compensation(

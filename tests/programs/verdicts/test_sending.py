@@ -121,7 +121,8 @@ def test_retry_ignores_the_wall_clock(
 def test_interrupt_at_any_call_leaves_no_write_behind(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
-    batch, remaining = quick.batch(rows(1)), 0
+    batch = quick.batch(rows(1))
+    remaining = 0
 
     def interrupt(frame: FrameType, event: str, _: object) -> None:
         nonlocal remaining

@@ -212,11 +212,9 @@ class Faults:
     def _cut_at_a_frame(self) -> str:
         direction = self._rng.choice(["in", "out"])
         kind = self._rng.choice(REQUESTS if direction == "in" else FRAMES)
-        when, how, nth = (
-            self._rng.choice(["before", "after"]),
-            self._rng.choice(HOW),
-            self._rng.randint(1, 4),
-        )
+        when = self._rng.choice(["before", "after"])
+        how = self._rng.choice(HOW)
+        nth = self._rng.randint(1, 4)
         self._control("cut", direction=direction, kind=kind, when=when, nth=nth, **how)
         return f"cut {when} a frame"
 
@@ -248,7 +246,8 @@ class Faults:
         return "node stops"
 
     def _refuse_connections(self) -> str:
-        mode, everywhere = self._rng.choice(["refuse", "stall"]), self._rng.random() < 0.3
+        mode = self._rng.choice(["refuse", "stall"])
+        everywhere = self._rng.random() < 0.3
         scope: dict[str, Any] = {} if everywhere else {"node": self._rng.choice(self._names)}
         self._control("accept", mode=mode, **scope)
         self._later("accept", mode="accept", **scope)
@@ -298,7 +297,8 @@ class Faults:
 
     def _unknown_outcome(self) -> str:
         cause = self._rng.choice(["LeadershipLost", "StillApplying", "NotYetAuthoritative"])
-        count, execute = self._rng.randint(1, 3), self._rng.random() < 0.5
+        count = self._rng.randint(1, 3)
+        execute = self._rng.random() < 0.5
         self._control(
             "disposition", disposition="OutcomeUnknown", cause=cause, execute=execute, count=count
         )

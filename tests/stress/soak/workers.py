@@ -302,7 +302,8 @@ class Subscriber(Worker):
             for number in self.numbers(event):
                 if last is not None and (number <= last or (not gap and number != last + 1)):
                     self.ledger.fail(f"row {number} follows row {last} in {event!r}, gap: {gap}")
-                last, gap = number, False
+                last = number
+                gap = False
 
     def numbers(self, event: Rows) -> list[int]:
         way = self.rng.randrange(3)

@@ -85,8 +85,13 @@ class Hammer:
         self.seed = seed
         self.until = time.monotonic() + seconds
         self.objects = Objects(uri)
-        self.events, self.views, self.batches, self.deliveries = Bag(20), Bag(40), Bag(10), Bag(10)
-        self.submissions, self.executions, self.cancels = Bag(20), Bag(10), Bag(10)
+        self.events = Bag(20)
+        self.views = Bag(40)
+        self.batches = Bag(10)
+        self.deliveries = Bag(10)
+        self.submissions = Bag(20)
+        self.executions = Bag(10)
+        self.cancels = Bag(10)
         self.failures: list[str] = []
         self.done = dict.fromkeys((action.__name__ for action in self.actions()), 0)
 

@@ -24,10 +24,8 @@ def measure(rows: int) -> tuple[int, int]:
         "BATCH MAX MESSAGES 16 MAX SIZE 64KiB", f"BATCH MAX MESSAGES {BATCH} MAX SIZE 64KiB"
     )
     with LoopbackNode(load=graph) as node, connect(node) as session:
-        feed, reader = (
-            producer(session, "gated", credit_batches=8),
-            consumer(session, credit_batches=8),
-        )
+        feed = producer(session, "gated", credit_batches=8)
+        reader = consumer(session, credit_batches=8)
 
         def run(first: int, last: int) -> None:
             for start in range(first, last, BATCH):
