@@ -39,6 +39,8 @@ _tracked: weakref.WeakKeyDictionary[Unfinished, weakref.finalize[Any, Any]] = (
 #: Reported at exit, so that the collection of their owners need not repeat it.
 _finished: weakref.WeakSet[Unfinished] = weakref.WeakSet()
 _waited_s = 0.0
+#: The deadline of the flush that is running. A callback's own writes share it.
+_running: Deadline | None = None
 _has_multiprocessing_hook = False
 
 
@@ -64,27 +66,30 @@ def track(owner: object, state: Unfinished) -> weakref.finalize[Any, Any]:
     finalizer = weakref.finalize(owner, _discard, state)
     finalizer.atexit = False
     _tracked[state] = finalizer
-    _hook_multiprocessing()
     return finalizer
 
 
 def finish(*states: Unfinished) -> None:
     """Flush within what is left of the exit's time limit, then report the rest."""
-    global _waited_s
+    global _running, _waited_s
     seconds = max(0.0, EXIT_FLUSH_TIMEOUT_S - _waited_s)
-    deadline = Deadline(seconds, None)
+    outer = _running
+    deadline = outer or Deadline(seconds, None)
     with ExitStack() as reports:  # Neither Ctrl-C nor a failing callback skips a report.
         for state in states:
             reports.callback(state.report, "was still open at exit")
             _finished.add(state)
         try:
+            _running = deadline
             for state in states:
                 state.start_flush()
             for state in states:
                 with suppress(Error):
                     state.wait(deadline)
         finally:
-            _waited_s += seconds - deadline.remaining()
+            if outer is None:
+                _running = None
+                _waited_s += seconds - deadline.remaining()
 
 
 def _discard(state: Unfinished) -> None:
@@ -102,7 +107,10 @@ def _run() -> None:
 
 
 def _hook_multiprocessing() -> None:
-    """Run in a child of ``multiprocessing`` too, which may leave without calling atexit hooks."""
+    """Run in a child of ``multiprocessing`` too, which may leave without calling atexit hooks.
+
+    A child has loaded ``multiprocessing.util`` by the time that it is forked or imports this.
+    """
     global _has_multiprocessing_hook
     util = sys.modules.get("multiprocessing.util")
     if util is None or _has_multiprocessing_hook:
@@ -119,9 +127,7 @@ def _hook_multiprocessing() -> None:
     def run_after_threads() -> None:
         if is_child():
             try:
-                # The child is about to call this, and has no hook after it. Joining the threads
-                # instead would wait forever for those of an executor.
-                threading._shutdown()  # type: ignore[attr-defined]
+                _join_threads()
             finally:
                 _run()
 
@@ -135,12 +141,27 @@ def _hook_multiprocessing() -> None:
     _has_multiprocessing_hook = True
 
 
+def _join_threads() -> None:
+    """Wait for a child's other threads, which may still write. Since 3.13, Python has done so."""
+    if sys.version_info < (3, 13):
+        # The child prints its traceback after this, so wait then only if rows are at stake.
+        has_crashed = isinstance(sys.exc_info()[1], Exception)
+        if _tracked or not has_crashed:
+            # The child is about to call this, and has no hook after it. Joining the threads
+            # instead would wait forever for those of an executor.
+            threading._shutdown()  # type: ignore[attr-defined]
+
+
 def _reset() -> None:
-    global started, _waited_s
+    global started, _running, _waited_s
     started = False
+    _running = None
     _waited_s = 0.0
     _tracked.clear()
+    _hook_multiprocessing()
 
 
 atexit.register(_run)
+# Not at the first producer: a thread may open that after the child's finalizers have run.
+_hook_multiprocessing()
 register_at_fork(after_in_child=_reset)

@@ -63,6 +63,12 @@ def test_child_process_exits_after_its_threads(node: LoopbackNode) -> None:
 
 
 @pytest.mark.unix
+def test_child_process_reports_a_writer_that_a_late_thread_opened(node: LoopbackNode) -> None:
+    result = run_python(program("binding/exit_late_work"), node.uri, "late open")
+    assert "was still open at exit with unfinished rows" in result.stderr
+
+
+@pytest.mark.unix
 def test_child_process_reports_before_its_queues_close(node: LoopbackNode) -> None:
     result = run_python(program("binding/exit_late_work"), node.uri, "queue")
     assert result.stdout == "1\n", result.stderr
@@ -98,3 +104,17 @@ def test_time_limit_is_shared(monkeypatch: pytest.MonkeyPatch, error: type[BaseE
     shutdown.finish(late)
     assert [bool(state.given_s) for state in (first, second, late)] == [True, False, False]
     assert first.events == second.events == late.events == ["start", "report"]
+
+
+def test_time_limit_covers_what_a_callback_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shutdown, "EXIT_FLUSH_TIMEOUT_S", 1000)
+    monkeypatch.setattr(shutdown, "_waited_s", 0)
+    written = Stuck()
+
+    class Calling(Stuck):
+        def wait(self, deadline: Deadline) -> None:
+            deadline.expires_at = 0
+            shutdown.finish(written)
+
+    shutdown.finish(Calling())
+    assert written.given_s == 0

@@ -42,6 +42,16 @@ def write_after_the_main_thread():
     threading.Thread(target=write).start()
 
 
+def open_after_the_main_thread():
+    def write():
+        global writer
+        threading.main_thread().join()
+        writer = open_producer("gated").writer(linger=3600)
+        writer.write({"id": 1})
+
+    threading.Thread(target=write).start()
+
+
 def report_through(queue):
     global writer
     queue.put("started")
@@ -57,6 +67,8 @@ if way == "callback":
     writer.write({"id": 1})
 elif way == "thread":
     multiprocessing.get_context("fork").Process(target=write_after_the_main_thread).start()
+elif way == "late open":
+    multiprocessing.get_context("fork").Process(target=open_after_the_main_thread).start()
 elif way == "queue":
     context = multiprocessing.get_context("fork")
     reports = context.Queue()
