@@ -271,7 +271,7 @@ class Origin(NamedEnum):
 
 
 class UploadFailure(NamedEnum):
-    """Why the server refused an upload (Client manual, U-4)."""
+    """Why an upload did not complete. After INSTALLATION_FAILED it may have (manual, U-4)."""
 
     INVALID_STREAM = 1
     RESOURCE_NOT_DECLARED = 2

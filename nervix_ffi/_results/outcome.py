@@ -207,7 +207,7 @@ class Outcome:
         preview: The transaction's preview after the command was appended.
         impact: Set for DESCRIBE TRANSACTION.
         upload: Set for a completed UPLOAD.
-        upload_failure: Why the server refused an upload.
+        upload_failure: Why an upload did not complete.
         backup: Set for a completed BACKUP.
         restore: Set for RESTORE.
         state: Set for a command that reads a relay's materialized state.
@@ -472,6 +472,12 @@ def command_error(outcome: Outcome, *, recovered: bool = False) -> Error:
         message = (
             f"the command may have happened, but it was not repeated exactly ({message}): "
             "prepare it again with its original query, domain and position, as the same user"
+        )
+    if reported(outcome, "upload_failure") == UploadFailure.INSTALLATION_FAILED:
+        kind = UncertainError  # Another library reports it as FAILED (Client manual, U-4).
+        message = (
+            f"the upload failed or was not confirmed ({message}): "
+            "run the same execution again, or look for its version with DESCRIBE RESOURCE"
         )
     if kind is not None:
         uncertain = kind(one_line(message))

@@ -65,8 +65,7 @@ def test_upload_with_progress(session: nervix_ffi.Session, tree: Path) -> None:
 
 @pytest.mark.rule("U-4")
 @pytest.mark.parametrize(
-    "failure",
-    ["InvalidStream", "ResourceNotDeclared", "SizeMismatch", "QuotaExceeded", "InstallationFailed"],
+    "failure", ["InvalidStream", "ResourceNotDeclared", "SizeMismatch", "QuotaExceeded"]
 )
 @pytest.mark.parametrize("when", [{"frames": 1}, {}], ids=["first_frame", "last_frame"])
 def test_refusal_is_not_retried(
@@ -76,6 +75,22 @@ def test_refusal_is_not_retried(
     with pytest.raises(nervix_ffi.CommandFailed):
         upload(session, tree)
     assert uploads(node) == 1
+
+
+@pytest.mark.rule("U-4")
+def test_failed_installation_is_uncertain(
+    node: LoopbackNode, session: nervix_ffi.Session, tree: Path
+) -> None:
+    node.control("call", kind="UploadResource", **{"with": "InstallationFailed"})
+    with pytest.raises(nervix_ffi.UncertainError, match="not confirmed") as caught:
+        upload(session, tree)
+    assert uploads(node) == 1
+    outcome = caught.value.outcome
+    assert outcome is not None
+    assert outcome.disposition is nervix_ffi.enums.Disposition.OUTCOME_UNKNOWN
+    assert outcome.upload_failure is nervix_ffi.enums.UploadFailure.INSTALLATION_FAILED
+    assert caught.value.execution is not None
+    assert caught.value.execution.run(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("U-2", "U-5")

@@ -267,9 +267,13 @@ impl Commands {
                     ..failed
                 };
                 match refusal.failure {
-                    // This is the identity's own outcome, but a repetition may yet find the
-                    // installation confirmed, so it is not cached.
+                    // This also stands for an installation that could not be confirmed. A
+                    // repetition may yet find it completed, so it is not cached.
                     UploadFailure::InstallationFailed => {
+                        let outcome = Outcome {
+                            disposition: Disposition::OutcomeUnknown,
+                            ..outcome
+                        };
                         self.finish_all(cx, id, &Ok(Arc::new(outcome)));
                     }
                     // The identity names another archive, so no attempt installed this one. The

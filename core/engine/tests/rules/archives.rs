@@ -237,10 +237,12 @@ fn refused_upload_is_not_retried() {
         let (step, _) = harness.expect_step();
         let reply = upload_reply(Some(ARCHIVE_REQUEST_ID), upload_failed(*failure));
         harness.ends(step, reply);
-        assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+        let outcome = harness.outcome(call);
+        assert_eq!(outcome.upload_failure, Some(*failure));
         let call = harness.call(Call::Execute(execution));
         if *failure == UploadFailure::InstallationFailed {
             // The installation may have completed without confirmation.
+            assert_eq!(outcome.disposition, Disposition::OutcomeUnknown);
             let (step, _) = harness.expect_step();
             let installed_reply = installed(&reference);
             harness.ends(
@@ -250,7 +252,8 @@ fn refused_upload_is_not_retried() {
             assert_eq!(harness.outcome(call).uploaded, Some(3));
             continue;
         }
-        assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+        assert_eq!(outcome.disposition, Disposition::Failed);
+        assert_eq!(harness.outcome(call), outcome);
         assert!(harness.steps.is_empty());
     }
 }

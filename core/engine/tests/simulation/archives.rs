@@ -198,6 +198,8 @@ impl World {
         } else {
             message = format!("outcome of {identity}");
             match self.admit_transfer(identity) {
+                // It was installed, but that could not be confirmed (U-4).
+                (true, _) if self.is_faulty(15.0) => failed(UploadFailure::InstallationFailed),
                 (true, origin) => UploadDisposition::ResourceInstalled(ResourceInstalled {
                     upload_identity: identity.into(),
                     version: 1,

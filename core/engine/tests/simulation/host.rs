@@ -861,6 +861,10 @@ impl World {
         self.counts.outcomes += 1;
         let reference = prepared.reference.to_string();
         let kind = prepared.kind.clone();
+        if kind == Kind::Upload && outcome.disposition == Disposition::OutcomeUnknown {
+            assert!(self.archives.records.contains_key(&reference), "(U-4)");
+            return;
+        }
         let terminal = match outcome.disposition {
             Disposition::Completed | Disposition::Failed => true,
             Disposition::ExecutionReferenceConflict
