@@ -261,8 +261,8 @@ impl Ledger {
         let Some(identity) = ticket.identity() else {
             return;
         };
-        if let Some(entry) = self.in_flight.get_mut(&identity) {
-            entry.dismissed = true;
+        if let Some(batch) = self.in_flight.get_mut(&identity) {
+            batch.dismissed = true;
         }
         let number = ticket.failure.swap(0, Ordering::Relaxed);
         let (1.., Some(outcome)) = (number, ticket.outcome()) else {
@@ -359,11 +359,11 @@ impl Ledgers {
         let ledger = self.by_id.get_mut(&ticket.ledger).ok_or_else(freed)?;
         ledger.last_identity = ledger.last_identity.saturating_add(1);
         let identity = *ticket.identity.get_or_init(|| ledger.last_identity);
-        let entry = InFlight {
+        let batch = InFlight {
             ticket: Arc::clone(ticket),
             dismissed: false,
         };
-        ledger.in_flight.insert(identity, entry);
+        ledger.in_flight.insert(identity, batch);
         let member = ticket.member;
         if let Some(group) = member.and_then(|member| ledger.groups.get_mut(&member.group)) {
             group.in_flight.insert(identity);
@@ -393,7 +393,7 @@ impl Ledgers {
         let ledger = self.by_id.get(&id)?;
         let later = (Excluded(after), Unbounded);
         let in_flight = ledger.in_flight.range(later).next();
-        let in_flight = in_flight.map(|(identity, entry)| (identity, &entry.ticket));
+        let in_flight = in_flight.map(|(identity, batch)| (identity, &batch.ticket));
         let failed = ledger.unreported.listed.range(later).next();
         let candidates = in_flight.into_iter().chain(failed);
         let (_, ticket) = candidates.min_by_key(|(identity, _)| **identity)?;
@@ -418,9 +418,9 @@ impl Ledgers {
     /// Removes a waiting call and returns its error message.
     pub(crate) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
         self.by_id.values_mut().find_map(|ledger| {
-            let entry = *ledger.waiting.iter().find(|(_, other)| *other == call)?;
-            ledger.waiting.remove(&entry);
-            Some(match entry.0 {
+            let (awaited, _) = *ledger.waiting.iter().find(|(_, other)| *other == call)?;
+            ledger.waiting.remove(&(awaited, call));
+            Some(match awaited {
                 Awaited::Outcome(_) => {
                     format!("{reason}: the batch is still in flight; do not send it again")
                 }
@@ -463,11 +463,11 @@ impl Ledgers {
         let Some(ledger) = self.by_id.get_mut(&id) else {
             return;
         };
-        let Some(entry) = ledger.groups.get_mut(&group) else {
+        let Some(closing) = ledger.groups.get_mut(&group) else {
             return;
         };
-        entry.closed = true;
-        for identity in std::mem::take(&mut entry.in_flight) {
+        closing.closed = true;
+        for identity in std::mem::take(&mut closing.in_flight) {
             let outcome = SubmissionOutcome {
                 result: SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted),
                 message: "it was still in flight when the wait for it ended".to_owned(),
@@ -489,12 +489,12 @@ impl Ledgers {
     pub(crate) fn begin_flush(&mut self, id: LedgerId) -> FlushId {
         let flush = FlushId(self.next_id());
         if let Some(ledger) = self.by_id.get_mut(&id) {
-            let entry = Flush {
+            let begun = Flush {
                 last: ledger.last_identity,
                 failures: ledger.unreported.clone(),
                 read_at: None,
             };
-            ledger.flushes.insert(flush, entry);
+            ledger.flushes.insert(flush, begun);
         }
         flush
     }
@@ -533,9 +533,9 @@ impl Ledgers {
 
     pub(crate) fn report(&mut self, cx: &mut Context, id: LedgerId, event: &str) {
         if let Some(ledger) = self.by_id.get_mut(&id) {
-            let entries = ledger.in_flight.values();
+            let batches = ledger.in_flight.values();
             let unclaimed =
-                entries.filter(|entry| !entry.dismissed && entry.ticket.member.is_none());
+                batches.filter(|batch| !batch.dismissed && batch.ticket.member.is_none());
             let in_flight = u64::try_from(unclaimed.count()).unwrap_or(u64::MAX);
             ledger.warn(cx.log, event, in_flight);
         }

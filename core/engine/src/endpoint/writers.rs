@@ -122,7 +122,7 @@ impl Endpoints {
         };
         if let Some(producer) = self.producer(entry.producer) {
             let message = "it was not sent: the writer was closed";
-            let withdrawn = producer.resolve_where(|entry| match (&entry.owner, &entry.state) {
+            let withdrawn = producer.resolve_where(|batch| match (&batch.owner, &batch.state) {
                 (Owner::Writer(owner, _), SendState::Queued { .. }) if *owner == id => {
                     Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
                 }
