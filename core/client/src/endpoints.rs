@@ -5,7 +5,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use nervix_batch::{difference, levels, Batch, BatchError};
+use nervix_batch::{difference, Batch, BatchError};
 use nervix_engine::{
     Call, CallResult, Contract, Decision, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
     OpenRequest, ReopenReason, Role, Settlement, SubmissionOutcome,
@@ -19,9 +19,6 @@ use crate::writers::{Batching, Writer};
 
 /// The maximum credit in batches (P-1).
 const MAX_BATCHES: u32 = 1024;
-
-/// The deepest list nesting that fits both the open request and its reply (F-6).
-const MAX_LIST_DEPTH: usize = 28;
 
 /// The maximum length of a rejection reason (EC-4).
 const MAX_REASON_BYTES: usize = 1024;
@@ -69,15 +66,6 @@ impl EndpointOptions<'_> {
             return Err(invalid(
                 "there are no fields: describe every field of the endpoint",
             ));
-        }
-        for field in self.fields {
-            let lists = levels(&field.field_type).count().saturating_sub(1);
-            if lists > MAX_LIST_DEPTH {
-                let name = &field.name;
-                return Err(invalid(format!(
-                    "the field {name:?} nests {lists} lists, but the limit is {MAX_LIST_DEPTH}"
-                )));
-            }
         }
         Ok(OpenRequest {
             domain: self.domain.to_owned(),
@@ -515,19 +503,14 @@ impl Session {
 #[allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 mod tests {
     use super::*;
-    use nervix_wire::types::{
-        FieldType, FieldTypeShape, ListFieldType, ScalarFieldType, ScalarType,
-    };
+    use nervix_wire::types::{FieldType, FieldTypeShape, ScalarFieldType, ScalarType};
 
-    fn nested(lists: usize) -> RowField {
-        let scalar = FieldType {
+    fn field() -> RowField {
+        let field_type = FieldType {
             shape: FieldTypeShape::ScalarFieldType(ScalarFieldType {
                 scalar: ScalarType::U8,
             }),
         };
-        let field_type = (0..lists).fold(scalar, |element, _| FieldType {
-            shape: FieldTypeShape::ListFieldType(Box::new(ListFieldType { element })),
-        });
         RowField {
             name: "a".to_owned(),
             field_type,
@@ -550,7 +533,7 @@ mod tests {
     // rule: P-1, EC-1
     #[test]
     fn credit_has_limits() {
-        let fields = [nested(0)];
+        let fields = [field()];
         let refused = Some(ErrorKind::InvalidArgument);
         assert_eq!(kind(&fields, 1, 1), None);
         assert_eq!(kind(&fields, 1024, 64 << 20), None);
@@ -558,12 +541,5 @@ mod tests {
         assert_eq!(kind(&fields, 0, 1), refused);
         assert_eq!(kind(&fields, 1, 0), refused);
         assert_eq!(kind(&[], 1, 1), refused);
-    }
-
-    // rule: F-6, B-12
-    #[test]
-    fn list_depth_is_limited() {
-        assert_eq!(kind(&[nested(28)], 1, 1), None);
-        assert_eq!(kind(&[nested(29)], 1, 1), Some(ErrorKind::InvalidArgument));
     }
 }

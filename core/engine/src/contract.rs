@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nervix_wire::types::{
-    ConsumerWindow, EmitterOpenRefusal, EmitterOpened, ProducerOpened, ProducerRefusal,
-    ProducerWindow, RowField, RowSchema,
+    ConsumerWindow, EmitterOpenRefusal, EmitterOpened, FieldType, FieldTypeShape, ProducerOpened,
+    ProducerRefusal, ProducerWindow, RowField, RowSchema,
 };
 use nervix_wire::Violation;
 
@@ -20,6 +20,29 @@ pub struct OpenRequest {
     pub batches: u32,
     /// Bytes that may be outstanding.
     pub bytes: u64,
+}
+
+impl OpenRequest {
+    /// Returns how many tables nest in the reply that accepts it, which repeats the fields (F-6).
+    pub(crate) fn reply_depth(&self) -> usize {
+        /// ServerMessage, Reply, the outcome, its disposition and RowField.
+        const AROUND_TYPE: usize = 5;
+        let depths = self
+            .fields
+            .iter()
+            .map(|field| type_depth(&field.field_type));
+        depths.max().unwrap_or(0).saturating_add(AROUND_TYPE)
+    }
+}
+
+/// Each level of a type is two tables: a FieldType and its shape.
+fn type_depth(field_type: &FieldType) -> usize {
+    let levels = std::iter::successors(Some(field_type), |level| match &level.shape {
+        FieldTypeShape::ScalarFieldType(_) => None,
+        FieldTypeShape::FixedListFieldType(list) => Some(&list.element),
+        FieldTypeShape::ListFieldType(list) => Some(&list.element),
+    });
+    levels.count().saturating_mul(2)
 }
 
 /// The terms agreed when an endpoint was opened. Only reopening it can change them.

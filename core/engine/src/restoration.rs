@@ -12,7 +12,7 @@ pub enum RestorationCause {
     Unavailable = 5,
     /// The server rejected the request without examining it.
     Rejected = 6,
-    /// The request was cancelled, went unanswered, or was refused without a typed reason.
+    /// The request was unsendable, cancelled, unanswered, or refused without a typed reason.
     Failed = 7,
 }
 

@@ -53,8 +53,9 @@ impl Encoder {
         &mut self,
         fields: impl FnOnce(&mut Self) -> Result<[(u16, Value); N], EncodeError>,
     ) -> Result<Offset, EncodeError> {
-        if self.depth >= self.dialect.limits.depth {
-            return Err(EncodeError::TooDeep);
+        let limit = self.dialect.limits.depth;
+        if self.depth >= limit {
+            return Err(EncodeError::TooDeep { limit });
         }
         self.depth += 1;
         let fields = fields(self)?;
@@ -152,8 +153,9 @@ impl Encoder {
     }
 
     fn entries(&mut self, entries: usize) -> Result<(), EncodeError> {
-        if entries > self.dialect.limits.entries {
-            return Err(EncodeError::TooManyEntries { entries });
+        let limit = self.dialect.limits.entries;
+        if entries > limit {
+            return Err(EncodeError::TooManyEntries { entries, limit });
         }
         // No entry of a vector is smaller than the 4 bytes of an offset.
         self.check_size(entries * 4)

@@ -86,9 +86,9 @@ pub enum EncodeError {
     /// The frame would exceed `limit` bytes.
     TooLarge { limit: usize },
     /// A vector has more entries than a peer accepts.
-    TooManyEntries { entries: usize },
+    TooManyEntries { entries: usize, limit: usize },
     /// Tables would nest deeper than a peer accepts.
-    TooDeep,
+    TooDeep { limit: usize },
     /// The peer's protocol version cannot represent this value of the named type.
     NotInProtocol(&'static str),
     /// Only a Reply can be sent in parts.
@@ -103,16 +103,18 @@ impl fmt::Display for EncodeError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLarge { limit } => write!(out, "the message is above {limit} bytes"),
-            Self::TooManyEntries { entries } => write!(
-                out,
-                "a list has {entries} entries; at most {} can be sent",
-                crate::ENTRIES_LIMIT
-            ),
-            Self::TooDeep => write!(
-                out,
-                "values nest deeper than the {} levels that can be sent",
-                crate::DEPTH_LIMIT
-            ),
+            Self::TooManyEntries { entries, limit } => {
+                write!(
+                    out,
+                    "a list has {entries} entries; at most {limit} can be sent"
+                )
+            }
+            Self::TooDeep { limit } => {
+                write!(
+                    out,
+                    "values nest deeper than a frame's limit of {limit} tables"
+                )
+            }
             Self::NotInProtocol(name) => {
                 write!(
                     out,

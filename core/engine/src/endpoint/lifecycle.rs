@@ -8,7 +8,7 @@ use nervix_wire::types::{
     CloseIngestorOutcome, CloseIngestorRequest, OpenEmitterDisposition, OpenEmitterRequest,
     OpenIngestorDisposition, OpenIngestorRequest, ProducerAdmission, ReplyBody, RequestRejected,
 };
-use nervix_wire::Violation;
+use nervix_wire::{EncodeError, Violation};
 
 use super::producers::Pace;
 use super::state::{
@@ -678,31 +678,16 @@ impl Endpoints {
 
     /// Restores interrupted endpoints, then opens new ones. Returns false if the exchange is full.
     pub(crate) fn send_opens(&mut self, cx: &mut Context, conn: ConnId) -> bool {
-        let restorable: Vec<EndpointId> = self.by_id
+        let restorable: Vec<EndpointId> = self
+            .by_id
             .iter()
-            .filter(|(_, endpoint)| {
-                matches!(endpoint.attach_state, AttachState::Interrupted { due } if due <= cx.now)
-            })
+            .filter(|(_, endpoint)| endpoint.restoration_due().is_some_and(|due| due <= cx.now))
             .map(|(id, _)| *id)
             .collect();
         for id in restorable {
-            let Some(endpoint) = self.by_id.get(&id) else {
-                continue;
-            };
-            let role = endpoint.role();
-            let request = open_request(role, &endpoint.request);
-            if cx
-                .send(conn, PendingRequest::RestoreEndpoint(id, role), request)
-                .is_err()
-            {
+            if !self.send_restoration(cx, conn, id) {
                 return false;
             }
-            if let Some(endpoint) = self.by_id.get_mut(&id) {
-                endpoint.attach_state = AttachState::Restoring(conn);
-            }
-        }
-        if !self.send_reopens(cx, conn) {
-            return false;
         }
         let ready: Vec<CallId> = self
             .opens
@@ -715,8 +700,8 @@ impl Endpoints {
                 continue;
             };
             let role = open.role;
-            let request = open_request(role, &open.request);
-            match cx.send(conn, PendingRequest::Open(call, role), request) {
+            let pending = PendingRequest::Open(call, role);
+            match send_open(cx, conn, pending, role, &open.request) {
                 Ok(()) => {
                     if let Some(open) = self.opens.get_mut(&call) {
                         open.in_flight = Some(conn);
@@ -728,6 +713,30 @@ impl Endpoints {
                     let message = format!("the expected fields cannot be sent: {refusal}");
                     cx.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
                 }
+            }
+        }
+        true
+    }
+
+    /// Sends the open that restores or reopens an endpoint. Returns false if the exchange is full.
+    fn send_restoration(&mut self, cx: &mut Context, conn: ConnId, id: EndpointId) -> bool {
+        let Some(endpoint) = self.by_id.get_mut(&id) else {
+            return true;
+        };
+        let role = endpoint.role();
+        let pending = PendingRequest::RestoreEndpoint(id, role);
+        match send_open(cx, conn, pending, role, &endpoint.request) {
+            Ok(()) => match &mut endpoint.reopening {
+                Some(reopening) => reopening.due = None,
+                None => endpoint.attach_state = AttachState::Restoring(conn),
+            },
+            Err(SendError::Full) => return false,
+            // This exchange has lower limits than the one that opened it (F-10).
+            Err(SendError::Refused(refusal)) => {
+                let request = &endpoint.request;
+                let name = format!("{}.{}", request.domain, request.endpoint);
+                cx.log.warn(format!("{name} cannot be reopened: {refusal}"));
+                self.require_reopen(cx, id, ReopenReason::ContractChanged, None);
             }
         }
         true
@@ -831,7 +840,23 @@ impl OpenReply {
     }
 }
 
-pub(super) fn open_request(role: Role, request: &OpenRequest) -> ClientRequest {
+/// Sends an open, unless it or its reply would exceed the limits of the exchange (F-6).
+fn send_open(
+    cx: &mut Context,
+    conn: ConnId,
+    pending: PendingRequest,
+    role: Role,
+    request: &OpenRequest,
+) -> Result<(), SendError> {
+    let exchange = cx.exchanges.get(&conn).ok_or(SendError::Full)?;
+    let limit = exchange.dialect.limits.depth;
+    if request.reply_depth() > limit {
+        return Err(SendError::Refused(EncodeError::TooDeep { limit }));
+    }
+    cx.send(conn, pending, open_request(role, request))
+}
+
+fn open_request(role: Role, request: &OpenRequest) -> ClientRequest {
     match role {
         Role::Producer => ClientRequest::OpenIngestorRequest(OpenIngestorRequest {
             domain: request.domain.clone(),

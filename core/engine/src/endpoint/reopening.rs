@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use nervix_wire::Violation;
 
-use super::lifecycle::{open_request, OpenReply};
+use super::lifecycle::OpenReply;
 use super::state::{reopen_error, AttachState, AttachmentId, Side};
 use super::Endpoints;
-use crate::api::{CallId, CallResult, ConnId, EndpointId, Error, ErrorKind};
+use crate::api::{CallId, CallResult, EndpointId, Error, ErrorKind};
 use crate::context::Context;
 use crate::contract::{OpenRefusal, ReopenReason};
 use crate::engine::{is_busy, is_too_large};
-use crate::exchange::PendingRequest;
 use crate::servers::{Backoff, RETRY_BACKOFF};
 use crate::time::Instant;
 
@@ -67,27 +66,6 @@ impl Endpoints {
         if let Some(call) = call {
             cx.finish(call, result);
         }
-    }
-
-    /// Sends the attempts that are due. Returns false if the exchange is full.
-    pub(super) fn send_reopens(&mut self, cx: &mut Context, conn: ConnId) -> bool {
-        for (id, endpoint) in &mut self.by_id {
-            let role = endpoint.role();
-            let Some(reopening) = &mut endpoint.reopening else {
-                continue;
-            };
-            if reopening.due.is_some_and(|due| due <= cx.now) {
-                let request = open_request(role, &endpoint.request);
-                if cx
-                    .send(conn, PendingRequest::RestoreEndpoint(*id, role), request)
-                    .is_err()
-                {
-                    return false;
-                }
-                reopening.due = None;
-            }
-        }
-        true
     }
 
     pub(super) fn on_reopen_reply(

@@ -120,6 +120,14 @@ impl Endpoint {
         }
     }
 
+    /// Returns when to send the open that restores or reopens it, unless none is needed.
+    pub(super) fn restoration_due(&self) -> Option<Instant> {
+        match self.attach_state {
+            AttachState::Interrupted { due } => Some(due),
+            _ => self.reopening.as_ref()?.due,
+        }
+    }
+
     /// Returns whether a call is waiting for this endpoint to be restored.
     pub(super) fn has_waiter(&self) -> bool {
         let waiting = match &self.side {
@@ -334,8 +342,8 @@ impl Producer {
 
     /// Returns whether a reply is awaited for a batch whose owner outlives the producer.
     pub(super) fn owes_outcome(&self) -> bool {
-        let mut entries = self.submissions.values();
-        entries.any(|submission| !matches!(submission.owner, Owner::Host | Owner::Released))
+        let mut submissions = self.submissions.values();
+        submissions.any(|submission| !matches!(submission.owner, Owner::Host | Owner::Released))
     }
 
     /// Removes a waiting call and returns its error message.

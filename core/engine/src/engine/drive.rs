@@ -120,34 +120,45 @@ impl Engine {
             return;
         };
         for pending in exchange.in_flight().collect::<Vec<_>>() {
-            let (cause, message) = (
-                RestorationCause::Failed,
-                "the server left the request unanswered".to_owned(),
-            );
-            match pending {
-                PendingRequest::RestoreSubscription(sub) => {
-                    self.subscriptions.on_reopen_refused(
-                        sub,
-                        now.mono,
-                        &mut self.jitter,
-                        cause,
-                        message,
-                    );
-                }
-                PendingRequest::RestoreClock(domain) => self.clocks.on_reattach_refused(
+            let message = "the server left the request unanswered".to_owned();
+            self.fail_restoration(now, conn, pending, message);
+        }
+    }
+
+    /// Reports a restoration that gets no reply, and schedules another. Ignores other requests.
+    fn fail_restoration(
+        &mut self,
+        now: Now,
+        conn: ConnId,
+        pending: PendingRequest,
+        message: String,
+    ) {
+        let cause = RestorationCause::Failed;
+        match pending {
+            PendingRequest::RestoreSubscription(sub) => {
+                self.subscriptions.on_reopen_refused(
+                    sub,
+                    now.mono,
+                    &mut self.jitter,
+                    cause,
+                    message,
+                );
+            }
+            PendingRequest::RestoreClock(domain) => {
+                self.clocks.on_reattach_refused(
                     &domain,
                     conn,
                     now.mono,
                     &mut self.jitter,
                     cause,
                     message,
-                ),
-                PendingRequest::RestoreEndpoint(endpoint, _) => {
-                    let (endpoints, cx) = &mut self.endpoints(now);
-                    endpoints.on_restoration_refused(cx, endpoint);
-                }
-                _ => {}
+                );
             }
+            PendingRequest::RestoreEndpoint(endpoint, _) => {
+                let (endpoints, cx) = &mut self.endpoints(now);
+                endpoints.on_restoration_refused(cx, endpoint);
+            }
+            _ => {}
         }
     }
 
@@ -165,27 +176,27 @@ impl Engine {
                 domain: domain.to_string(),
             };
             let request = ClientRequest::AttachDomainClockRequest(request);
-            if self
-                .send(
-                    now,
-                    conn,
-                    PendingRequest::RestoreClock(Arc::clone(&domain)),
-                    request,
-                )
-                .is_err()
-            {
+            let pending = PendingRequest::RestoreClock(Arc::clone(&domain));
+            let sent = self.send(now, conn, pending.clone(), request);
+            if matches!(sent, Err(SendError::Full)) {
                 return false;
             }
             self.clocks.set_attaching(&domain, conn);
+            if let Err(SendError::Refused(refusal)) = sent {
+                self.fail_restoration(now, conn, pending, format!("it cannot be sent: {refusal}"));
+            }
         }
         while let Some((id, request)) = self.next_restoration(now) {
-            if self
-                .send(now, conn, PendingRequest::RestoreSubscription(id), request)
-                .is_err()
-            {
+            let pending = PendingRequest::RestoreSubscription(id);
+            let sent = self.send(now, conn, pending.clone(), request);
+            if matches!(sent, Err(SendError::Full)) {
                 return false;
             }
             self.subscriptions.move_to(id, SubscriptionState::Reopening);
+            // This exchange has lower limits than the one that opened it (F-10).
+            if let Err(SendError::Refused(refusal)) = sent {
+                self.fail_restoration(now, conn, pending, format!("it cannot be sent: {refusal}"));
+            }
         }
         while let Some((id, request)) = self.next_deletion(now) {
             if self

@@ -342,8 +342,24 @@ impl Harness {
         conn
     }
 
+    /// Like [`Harness::reconnected`], to a server that announces these limits.
+    pub(crate) fn reconnected_with(&mut self, limits: nervix_wire::Limits) -> ConnId {
+        let (conn, _) = self.reopened();
+        let greeting = Frame::copy_from(leadership(leads_itself()).as_ref());
+        let dialect = nervix_wire::Dialect {
+            limits,
+            ..*greeting.dialect()
+        };
+        self.input_frame(conn, &greeting.in_dialect(dialect));
+        conn
+    }
+
     pub(crate) fn frame(&mut self, conn: ConnId, frame: impl AsRef<[u8]>) {
-        let input = Input::decode(conn, &Frame::copy_from(frame.as_ref()));
+        self.input_frame(conn, &Frame::copy_from(frame.as_ref()));
+    }
+
+    fn input_frame(&mut self, conn: ConnId, frame: &Frame) {
+        let input = Input::decode(conn, frame);
         self.watch.input(&input);
         self.engine.input(self.time(), input);
         self.pump();

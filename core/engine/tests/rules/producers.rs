@@ -5,6 +5,7 @@ use nervix_engine::{
     ReopenReason, Role, Stop, SubmissionResult, Uncertainty,
 };
 use nervix_wire::types::*;
+use nervix_wire::Limits;
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
@@ -103,6 +104,58 @@ fn open_request_fields() {
     assert_eq!(harness.engine.endpoint_state(id), EndpointState::Active);
     assert_eq!(harness.engine.admission(id), ProducerAdmission::Open);
     assert_eq!(harness.engine.pending(id), []);
+}
+
+// rule: F-6, B-12
+#[test]
+fn list_depth_follows_the_announced_limit() {
+    for (depth, max_lists) in [(16, 4), (64, 28), (65, 29)] {
+        let (mut harness, conn) = Harness::connected();
+        harness.lose(conn);
+        let calls = [max_lists + 1, max_lists].map(|lists| {
+            let mut request = Harness::open_request("orders");
+            for _ in 0..lists {
+                let element = request.fields[0].field_type.clone();
+                request.fields[0].field_type.shape =
+                    FieldTypeShape::ListFieldType(Box::new(ListFieldType { element }));
+            }
+            harness.call(Call::Open(Role::Producer, request))
+        });
+        let limits = Limits {
+            depth,
+            ..Limits::default()
+        };
+        let conn = harness.reconnected_with(limits);
+        let error = harness.fails(calls[0], ErrorKind::InvalidArgument);
+        assert!(error.message.contains(&depth.to_string()), "{error:?}");
+        assert!(harness.is_waiting(calls[1]));
+        assert!(!harness.is_reset(conn));
+    }
+}
+
+// rule: F-6, F-10, P-8, S-7
+#[test]
+fn restoration_above_new_limits_is_reported_and_blocks_no_other() {
+    let (mut harness, conn, wide, _) = connected_producer();
+    harness.subscription(conn, "s", 1);
+    harness.lose(conn);
+    let mut narrow = Harness::open_request("narrow");
+    narrow.fields.truncate(1);
+    harness.call(Call::Open(Role::Producer, narrow));
+    // The producer has two fields, and the subscription's statement is longer than any name.
+    let conn = harness.reconnected_with(Limits {
+        entries: 1,
+        string: 20,
+        ..Limits::default()
+    });
+    assert_eq!(harness.expect_open_ingestor(conn).1.ingestor, "narrow");
+    assert_reopen_required(&mut harness, wide, ReopenReason::ContractChanged);
+    let events = harness.events();
+    let last = &events.last().unwrap().kind;
+    assert!(
+        matches!(last, nervix_engine::EventKind::RestorationFailed { .. }),
+        "{last:?}"
+    );
 }
 
 // rule: P-1

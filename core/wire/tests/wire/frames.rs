@@ -173,7 +173,10 @@ fn nesting_depth_limit() {
 
     assert!(encode_server(&message).is_ok());
     let nested_message = deepen(message);
-    assert_eq!(encode_server(&nested_message), Err(EncodeError::TooDeep));
+    assert_eq!(
+        encode_server(&nested_message),
+        Err(EncodeError::TooDeep { limit: DEPTH_LIMIT })
+    );
 }
 
 /// The same message with one list more around its field's type.
@@ -322,7 +325,8 @@ fn encoder_enforces_vector_limit() {
     assert_eq!(
         entities(ENTRIES_LIMIT + 1),
         Err(EncodeError::TooManyEntries {
-            entries: ENTRIES_LIMIT + 1
+            entries: ENTRIES_LIMIT + 1,
+            limit: ENTRIES_LIMIT
         })
     );
     assert!(entities(1000).is_ok());

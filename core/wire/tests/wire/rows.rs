@@ -468,7 +468,9 @@ fn rows_respect_frame_limits() {
             None,
             &[vec![list_cell(vec![nested_cell])]]
         ),
-        Err(EncodeError::TooDeep)
+        Err(EncodeError::TooDeep {
+            limit: nervix_wire::DEPTH_LIMIT
+        })
     );
 }
 
