@@ -39,7 +39,8 @@ class Docstrings(griffe.Extension):
         for base in obj.bases if obj.is_class else ():
             if str(base).startswith("Stream[") and "next" not in obj.members:
                 method = copy.copy(obj.inherited_members["next"].final_target)
-                method.returns = base.slice  # In place of the type variable.
+                # In place of the type variable. A forward reference is quoted.
+                method.returns = griffe.ExprName(str(base.slice).strip("'"), obj.parent)
                 method.docstring = griffe.Docstring(
                     method.docstring.value, parent=method, parser="google"
                 )
@@ -74,7 +75,7 @@ def link(match: re.Match[str], obj: griffe.Object, package: griffe.Module) -> st
             path = scope[name].canonical_path if scope else "_"
         except (KeyError, griffe.AliasResolutionError):
             continue
-        if path != obj.path and not re.search(r"(^|\.)_", path):
+        if path != obj.path and not path.rpartition(".")[2].startswith("_"):
             label = match[0].strip("`")
             return f'<autoref identifier="{path}" optional><code>{label}</code></autoref>'
     return match[0]

@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import chain, pairwise
-from typing import BinaryIO, Literal, Protocol, TypeAlias
+from typing import Any, BinaryIO, Literal, Protocol, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter
 from nervix_ffi._data.models import RowLike
@@ -170,7 +170,11 @@ class LoadResult:
         return self if other == 0 else NotImplemented  # sum() starts with 0.
 
     def __reduce__(self) -> tuple[object, ...]:
-        return LoadResult, (self.ranges, self.skipped, self.interrupted), {"_source": self._source}
+        source = None if self._source is None else self._source.to_builtins()
+        return LoadResult, (self.ranges, self.skipped, self.interrupted), source
+
+    def __setstate__(self, source: dict[str, Any]) -> None:
+        self._source = SourceRecord.from_builtins(source)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, LoadResult) and self.__reduce__()[:2] == other.__reduce__()[:2]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from nervix_ffi.errors import InvalidArgumentError
 
@@ -32,8 +32,22 @@ class SourceRecord:
         #: The number of rows, once the source has ended.
         self.rows = 0
 
-    def __getstate__(self) -> dict[str, object]:
-        return {**vars(self), "_spent": []}
+    def to_builtins(self) -> dict[str, Any]:
+        """Return what a pickle keeps. It names no private class, so it outlives this layout."""
+        return {
+            "files": list(map(tuple, self._files)),
+            "listed": self._is_listed,
+            "rows": self.rows,
+        }
+
+    @classmethod
+    def from_builtins(cls, state: dict[str, Any]) -> SourceRecord:
+        """Rebuild a record from ``to_builtins``."""
+        record = cls()
+        record._files = [FileStart(*file) for file in state["files"]]
+        record._is_listed = state["listed"]
+        record.rows = state["rows"]
+        return record
 
     def add_files(self, files: Sequence[FileStart], *, is_whole_source: bool) -> None:
         """Record the next files, before any of them is read."""

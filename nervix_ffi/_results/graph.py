@@ -94,7 +94,7 @@ class GraphEdge(NamedTuple):
 
 @dataclass(frozen=True)
 class Graph:
-    """A domain's committed contents, from `Session.graph`. A notebook draws it.
+    """A domain's committed contents, from ``Session.graph``. A notebook draws it.
 
     >>> print(session.graph().to_mermaid())
     flowchart LR
@@ -142,21 +142,26 @@ class Graph:
             lines.append(f"  {quote(edge.source)} -> {quote(edge.target)}{style};")
         return "\n".join([*lines, "}"])
 
-    def _repr_svg_(self) -> str:
+    def _repr_svg_(self) -> str | None:
         """Draw the nodes in columns. Mermaid and Graphviz would need a script or a program."""
-        longest = max((len(text) for node in self.nodes for text in node[1:]), default=0)
+        if not self.nodes:  # A notebook then shows the repr, instead of an empty image.
+            return None
+        longest = max(len(text) for node in self.nodes for text in node[1:])
         width = _CHARACTER_PX * min(longest, _MAX_LABEL_CHARS) + _GAP_PX // 2
         places: dict[str, tuple[int, int]] = {}
         rows = Counter[int]()
         for name, column in self._assign_columns().items():
-            places[name] = (1 + column * (width + _GAP_PX), 1 + rows[column] * _ROW_PX)
+            places[name] = (_GAP_PX // 2 + column * (width + _GAP_PX), 1 + rows[column] * _ROW_PX)
             rows[column] += 1
         shapes = []
         for edge in self.edges:
             (x1, y1), (x2, y2) = places[edge.source], places[edge.target]
             dashes = "" if edge.kind == "data" else ' stroke-dasharray="4"'
+            # An edge that skips a column or leads back runs between the rows, not behind a box.
+            detour = "" if x2 - x1 == width + _GAP_PX else f"h10 V{y1 + 48} H{x2 - 18} V{y2 + 20} "
             shapes.append(
-                f'<path d="M{x1 + width},{y1 + 20} L{x2 - 6},{y2 + 20}" stroke="gray"{dashes}/>'
+                f'<path d="M{x1 + width},{y1 + 20} {detour}L{x2 - 6},{y2 + 20}" '
+                f'fill="none" stroke="gray"{dashes}/>'
                 f'<path d="M{x2},{y2 + 20} l-8,-4 v8 z" fill="gray"/>'
             )
         for node in self.nodes:
@@ -171,7 +176,7 @@ class Graph:
                 f'<text x="{width // 2}" y="32" font-size="11" fill="#555">{kind}</text></g>'
             )
         size = f'width="{len(rows) * (width + _GAP_PX)}" '
-        size += f'height="{max(rows.values(), default=0) * _ROW_PX}"'
+        size += f'height="{max(rows.values()) * _ROW_PX}"'
         font = 'font-family="monospace" font-size="13" text-anchor="middle"'
         return f'<svg xmlns="http://www.w3.org/2000/svg" {size} {font}>{"".join(shapes)}</svg>'
 

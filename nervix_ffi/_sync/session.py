@@ -844,16 +844,21 @@ class Session(Uncopyable):
         deadline = Deadline(timeout, cancel)
         ingestor = fold_name(ingestor, "ingestor")
         fields = self._fields("INGESTOR", ingestor, domain, deadline) if fields is None else fields
-        pointer = Producer._open(
-            self._handle,
-            domain,
-            ingestor,
-            fields,
-            credit_batches,
-            credit_bytes,
-            deadline,
-            self._retry_seconds(retry, deadline),
-        )
+        try:
+            pointer = Producer._open(
+                self._handle,
+                domain,
+                ingestor,
+                fields,
+                credit_batches,
+                credit_bytes,
+                deadline,
+                self._retry_seconds(retry, deadline),
+            )
+        except RejectedError as error:
+            if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
+                error.hint = self._suggest_names(ingestor, "ingestor", domain, deadline)
+            raise
         return Producer(self._handle, domain, ingestor, pointer, reopen=reopen)
 
     def open_consumer(
@@ -921,6 +926,8 @@ class Session(Uncopyable):
                 )
                 break
             except RejectedError as error:
+                if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
+                    error.hint = self._suggest_names(emitter, "emitter", domain, deadline)
                 if error.refusal != OpenRefusal.INVALID_LIMITS or size == sizes[-1]:
                     raise
         return Consumer(self._handle, domain, emitter, pointer, settle=settle, reopen=reopen)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from types import FunctionType
-from typing import Any
+from typing import Any, get_type_hints
 
 from nervix_ffi._util.callbacks import call_handler, check_callback
 from nervix_ffi._util.platform import (
@@ -37,7 +37,19 @@ def publish(namespace: dict[str, Any]) -> None:
     for name in namespace["__all__"]:
         export = namespace[name]
         if isinstance(export, (type, FunctionType)) and "._" in export.__module__:
+            if isinstance(export, type):
+                _resolve_annotations(export)
             export.__module__ = namespace["__name__"]
+
+
+def _resolve_annotations(record: type) -> None:
+    """Evaluate a record's annotations, which typing and pydantic look up in its ``__module__``."""
+    fields = vars(record).get("__dataclass_fields__", {})
+    if fields or issubclass(record, (tuple, dict)):
+        hints = get_type_hints(record)
+        record.__annotations__.update({name: hints[name] for name in record.__annotations__})
+        for name, field in fields.items():
+            field.type = hints[name]
 
 
 def relaunch_with_library(path: str | None) -> None:

@@ -14,9 +14,12 @@ def refuse_pickling(label: str, advice: str = RECONNECT) -> NoReturn:
 
 
 class Uncopyable:
-    """A base class that refuses ``copy.copy``, because two copies would close the same resource."""
+    """A base class that refuses copies and pickles, because they would close the same resource."""
 
     __slots__ = ()
 
     def __copy__(self) -> NoReturn:
         raise TypeError(f"cannot copy a {type(self).__name__}; share the same object instead")
+
+    def __reduce__(self) -> NoReturn:
+        refuse_pickling(type(self).__name__.lower())

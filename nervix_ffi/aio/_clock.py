@@ -204,7 +204,7 @@ def read_clock(session: Handle, domain: str) -> ClockReading | None:
 
 
 class Clock(Stream[ClockEvent]):
-    """An attached domain clock, returned by `Session.attach_clock` (guide: "Clocks").
+    """An attached domain clock, returned by ``Session.attach_clock`` (guide: "Clocks").
 
     >>> async with session.attach_clock("simulation") as clock:
     ...     await clock.sleep_until(clock.now() + 200_000_000)
@@ -221,6 +221,8 @@ class Clock(Stream[ClockEvent]):
         self._pointer = pointer
         self._events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
         self._detach = detach
+        #: Set by ``close``, so that this object leaves a later attachment of the domain alone.
+        self._closed = False
         self.domain = domain
 
     def __repr__(self) -> str:
@@ -245,12 +247,14 @@ class Clock(Stream[ClockEvent]):
             ClosedError: The clock is no longer attached.
         """
         reading = read_clock(self._session._handle, self.domain)
-        if reading is None:
+        if reading is None or self._closed:
             raise ClosedError(self._closed_message)
         return reading
 
     def now(self) -> Timestamp:
         """Return the domain's current time without waiting.
+
+        While the session is disconnected, this extrapolates from the last state that it received.
 
         Raises:
             ClosedError: The clock is no longer attached.
@@ -332,10 +336,11 @@ class Clock(Stream[ClockEvent]):
         except BaseException:
             self._detach_later()
             raise
+        self._closed = True
 
     def _is_attached(self) -> bool:
         handle = self._session._handle
-        return not handle.closed and read_clock(handle, self.domain) is not None
+        return not (self._closed or handle.closed) and read_clock(handle, self.domain) is not None
 
     def _detach_later(self) -> None:
         """Detach in the background, unless another Clock follows the same domain."""

@@ -249,15 +249,22 @@ class Consumer(Endpoint, Stream["Delivery"]):
 
     async def _wait_across_gaps(self, idle_timeout: float | None) -> Delivery | None:
         deadline = Deadline(idle_timeout, self._stop, MIN_WAIT_S)
+        was_interrupted = False
         while not self._stop.triggered:
             try:  # Not `suppress`: Ctrl-C in its __exit__ would lose the delivery.
                 return await self._wait(deadline)
-            except (InterruptedReadError, CancelledError):
+            except InterruptedReadError:
+                was_interrupted = True
+            except CancelledError:
                 continue
             except DeadlineError:
                 if self.state != EndpointState.ACTIVE and not self._stop.triggered:
                     raise
-                break
+                if not was_interrupted:
+                    break
+                # The outage used up the wait, and redeliveries may still be on their way.
+                was_interrupted = False
+                deadline = Deadline(idle_timeout, self._stop, MIN_WAIT_S)
         return None
 
     async def _wait(self, deadline: Deadline) -> Delivery | None:

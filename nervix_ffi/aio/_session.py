@@ -856,16 +856,21 @@ class Session(Uncopyable):
         fields = (
             await self._fields("INGESTOR", ingestor, domain, deadline) if fields is None else fields
         )
-        pointer = await Producer._open(
-            self._handle,
-            domain,
-            ingestor,
-            fields,
-            credit_batches,
-            credit_bytes,
-            deadline,
-            self._retry_seconds(retry, deadline),
-        )
+        try:
+            pointer = await Producer._open(
+                self._handle,
+                domain,
+                ingestor,
+                fields,
+                credit_batches,
+                credit_bytes,
+                deadline,
+                self._retry_seconds(retry, deadline),
+            )
+        except RejectedError as error:
+            if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
+                error.hint = await self._suggest_names(ingestor, "ingestor", domain, deadline)
+            raise
         return Producer(self._handle, domain, ingestor, pointer, reopen=reopen)
 
     @opens
@@ -936,6 +941,8 @@ class Session(Uncopyable):
                 )
                 break
             except RejectedError as error:
+                if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
+                    error.hint = await self._suggest_names(emitter, "emitter", domain, deadline)
                 if error.refusal != OpenRefusal.INVALID_LIMITS or size == sizes[-1]:
                     raise
         return Consumer(self._handle, domain, emitter, pointer, settle=settle, reopen=reopen)

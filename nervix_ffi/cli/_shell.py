@@ -190,7 +190,11 @@ class Shell:
             out.print(make_table(["", ""], shortcuts, header=False))
             out.print("End statements with a semicolon. Press Tab to complete.")
         elif name in self._shortcuts:
-            self._shortcuts[name][0](rest.strip(" ;"))
+            action, usage, _ = self._shortcuts[name]
+            argument = rest.strip(" ;")
+            if not argument and usage and not usage.startswith("["):
+                raise InvalidArgumentError(f"Usage: {name} {usage}")
+            action(argument)
         elif text.startswith("\\"):
             print_status(f"Unknown command {name}. Type \\? for help.", "red")
         elif text:

@@ -6,7 +6,7 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, nullcontext
-from json import loads
+from json import dumps, loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +18,7 @@ from nervix_ffi import DeadlineError, Event, Gap, Rows, Schema, Subscription, Su
 from nervix_ffi._data.convert import format_rows
 from nervix_ffi._load.options import FORMATS
 from nervix_ffi._load.paths import detect_format
-from nervix_ffi._util.text import printable
+from nervix_ffi._util.text import escape_controls, printable
 from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import err, make_table, out, pluralize
 
@@ -102,7 +102,11 @@ def _fits(widths: list[int]) -> bool:
 def _cell(row: dict[str, Any], name: str) -> Text:
     if name not in row:
         return Text("redacted", style="dim")
-    return Text("null", style="dim") if row[name] is None else Text(printable(str(row[name])))
+    value = row[name]
+    if value is None:
+        return Text("null", style="dim")
+    text = value if isinstance(value, str) else dumps(value, ensure_ascii=False)
+    return Text(escape_controls(text).replace("\n", "\\n").replace("\t", "\\t"))
 
 
 class _StopSignals(ExitStack):

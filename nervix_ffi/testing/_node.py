@@ -123,7 +123,7 @@ class LoopbackNode:
             {"username": user, "password": password} if password is not None else {}
         )
         if tls_cert is not None:
-            self._credentials["ca_file"] = tls_cert
+            self._credentials["ca_file"] = os.path.abspath(tls_cert)
         command = [
             str(binary()),
             "--listen",

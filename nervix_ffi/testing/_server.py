@@ -44,7 +44,15 @@ class ScratchDomain:
         graph = IsolatedGraph(
             source, loopback=False, start=True, suffix=f"_{uuid.uuid4().hex[:12]}"
         )
+        # Resolved once, because the test may change the environment or its working directory.
+        settings = read_settings(server, domain=None, username=None, password=None, ca_file=None)
+        self._options: dict[str, Any] = {
+            "username": settings.username,
+            "password": settings.password,
+            "ca_file": os.path.abspath(settings.ca_file) if settings.ca_file else "",
+        }
         self._server = server
+        self._addresses = ",".join(settings.servers)
         self._timeout = timeout
         self.domain = graph.select_domain()
         self._domains = graph.domains
@@ -74,20 +82,11 @@ class ScratchDomain:
     @property
     def environ(self) -> dict[str, str]:
         """The environment variables that point ``nervix_ffi.connect()`` at ``domain``."""
-        settings = read_settings(
-            self._server, domain=self.domain, username=None, password=None, ca_file=None
-        )
-        return environ_for(
-            ",".join(settings.servers),
-            domain=settings.domain,
-            username=settings.username,
-            password=settings.password,
-            ca_file=settings.ca_file,
-        )
+        return environ_for(self._addresses, domain=self.domain, **self._options)
 
     def connect(self, **options: Any) -> Session:
         """Open a session in ``domain``. ``options`` are passed to ``nervix_ffi.connect``."""
-        return connect(self._server, **{"domain": self.domain, **options})
+        return connect(self._server, **{"domain": self.domain, **self._options, **options})
 
     def stop(self) -> None:
         """Stop the graph's domains, logging any failure. Calling it again has no effect."""

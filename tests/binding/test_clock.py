@@ -152,6 +152,17 @@ def test_attach_and_detach_once(node: LoopbackNode, session: nervix_ffi.Session)
         session.next_clock_event(timeout=0.05)
 
 
+def test_closed_clock_leaves_a_later_attachment_alone(
+    session: nervix_ffi.Session, clock: nervix_ffi.Clock
+) -> None:
+    clock.close(timeout=TIMEOUT_S)
+    with session.attach_clock(timeout=TIMEOUT_S) as later:
+        clock.close(timeout=TIMEOUT_S)
+        assert later.read().domain == DOMAIN
+        with pytest.raises(nervix_ffi.ClosedError):
+            clock.now()
+
+
 @pytest.mark.rule("K-1")
 @pytest.mark.parametrize("with_", ["RequestFailed", "DomainNotFound"])
 def test_refused_attach(node: LoopbackNode, session: nervix_ffi.Session, with_: str) -> None:

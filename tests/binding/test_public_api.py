@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
+from typing import get_type_hints
 
 import griffe
+import pydantic
 import pytest
 
 import nervix_ffi
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
 #: The packages whose ``__all__`` is the API. ``test_docs`` checks that the reference covers them.
 APIS = ("aio", "ray", "records", "testing", "verdicts")
@@ -82,6 +86,36 @@ def test_classes_name_a_public_module(api: str) -> None:
         if isinstance(export, type):
             assert "._" not in export.__module__
             assert getattr(import_module(export.__module__), export.__name__) is export
+
+
+@pytest.mark.parametrize("api", ["", *(f".{name}" for name in APIS)])
+def test_annotations_of_records_resolve(api: str) -> None:
+    module = import_module(f"nervix_ffi{api}")
+    for export in (getattr(module, name) for name in module.__all__):
+        if hasattr(export, "__dataclass_fields__") or hasattr(export, "_asdict"):
+            assert get_type_hints(export)
+
+
+def test_pydantic_serializes_a_record() -> None:
+    domain = nervix_ffi.records.Domain("lab", "running", 1, nervix_ffi.Duration(5))
+    assert b'"period":5' in pydantic.TypeAdapter(type(domain)).dump_json(domain)
+
+
+def test_pickles_name_no_private_module(tmp_path: Path) -> None:
+    file = tmp_path / "sales.csv"
+    file.write_text("item,cents\nlamp,1\n")
+    with (
+        LoopbackNode(load=SHOP_GRAPH) as node,
+        node.connect() as session,
+        session.open_producer("till") as till,
+        session.open_consumer("ledger") as ledger,
+    ):
+        data = pickle.dumps([till.load(file), till.schema, session.graph(), session.domains()])
+        assert b"nervix_ffi._" not in data
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="the files differ"):
+            till.load(file.rename(tmp_path / "other.csv"), resume=pickle.loads(data)[0])
+        with pytest.raises(TypeError, match="cannot pickle the consumer"):
+            pickle.dumps(ledger)
 
 
 def test_error_attributes_are_typed(package: griffe.Module) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from unittest.mock import Mock
 
 import pytest
 
@@ -160,6 +161,15 @@ def test_idle_timeout_ends_a_loop_only_while_connected(node, session):
         wait(node, held=1)
         with pytest.raises(nervix_ffi.DeadlineError):
             list(worker.deliveries(idle_timeout=0.01))
+
+
+def test_outage_does_not_count_as_idle_time(session, monkeypatch):
+    lost = nervix_ffi.InterruptedReadError()
+    expired = nervix_ffi.DeadlineError()
+    with consumer(session, "single") as worker:
+        reads = Mock(side_effect=[lost, expired, "redelivery", lost, expired, expired])
+        monkeypatch.setattr(worker, "_wait", reads)
+        assert list(worker.deliveries(idle_timeout=5)) == ["redelivery"]
 
 
 def test_attributes_outlive_the_delivery_and_its_session(node):

@@ -87,6 +87,10 @@ def test_wrong_name_lists_the_right_ones() -> None:
         assert "SUBSCRIPTION" not in str(e.value)
         with pytest.raises(nervix_ffi.RejectedError, match="a relay; the emitters are: ledger"):
             session.open_consumer("sales")
+        with pytest.raises(nervix_ffi.RejectedError, match="the emitters are: ledger"):
+            session.open_consumer("till", "item STRING")
+        with pytest.raises(nervix_ffi.RejectedError, match="the ingestors are: till"):
+            session.open_producer("ledger", "item STRING")
         with pytest.raises(nervix_ffi.CommandFailed, match=r"1 \| price > 1\n  \| \^") as e:
             session.subscribe("sales", where="price > 1")
         assert e.value.hint is None

@@ -19,7 +19,7 @@ from rich.text import Text
 
 from nervix_ffi import Timestamp
 from nervix_ffi.cli._output import make_table, out
-from nervix_ffi.cli._watch import Screen
+from nervix_ffi.cli._watch import Screen, _cell
 from nervix_ffi.testing import LoopbackNode
 from tests.programs.cli.support import Nervix
 from tests.support.terminal import CTRL_C, Terminal
@@ -137,6 +137,12 @@ def test_watch_shows_wide_rows_as_blocks(monkeypatch: pytest.MonkeyPatch) -> Non
         Screen(tuple(values))._draw([list(map(Text, values.values()))], 0)
     shown = "".join(Text.from_ansi(captured.get()).plain.split())
     assert all(name + value in shown for name, value in values.items())
+
+
+def test_watch_keeps_every_character() -> None:
+    row = {"text": "a\nb\t\x1b 10\xa0€", "flag": True, "list": ["é", None]}
+    shown = [_cell(row, name).plain for name in row]
+    assert shown == ["a\\nb\\t\\u001b 10\xa0€", "true", '["é", null]']
 
 
 def test_console_escapes_any_text() -> None:

@@ -27,6 +27,9 @@ def test_graph_draws_cycles_and_escapes_names() -> None:
     boxes = image.findall("{*}g")
     assert [box.findtext("{*}text") for box in boxes] == ["a", "b", "<"]
     assert len({box.get("transform") for box in boxes}) == 3
+    lines = [path.get("d", "") for path in image.findall("{*}path[@stroke]")]
+    assert ["H" in line for line in lines] == [False, True, False], "the way back avoids the boxes"
+    assert parse("{}")._repr_svg_() is None
 
 
 def test_graph_exports() -> None:

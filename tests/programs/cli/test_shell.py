@@ -72,6 +72,8 @@ def test_shortcuts(shell: Terminal) -> None:
     shell.expect(
         "├── till  ingestor\n│   └── entries  relay\n│       └── ledger  emitter\n└── sales  relay"
     )
+    shell.enter("\\i")
+    shell.expect("Usage: \\i FILE")
     shell.enter("\\c nowhere")
     shell.expect("'nowhere'")
 

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from nervix_ffi.testing import LoopbackNode
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode, ScratchDomain
+from tests.faults.certificates import CertificateAuthority
 from tests.support.programs import run_python
 
 
@@ -19,6 +21,22 @@ def test_fixtures(tmp_path: Path, root: Path) -> None:
     result = run_python("-m", "pytest", *options, test, cwd=tmp_path, **production)
     assert result.returncode == 0, result.stdout + result.stderr
     assert "4 passed" in result.stdout
+
+
+def test_scratch_domain_keeps_its_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    authority = CertificateAuthority(tmp_path / "ca")
+    with authority.node(user="default", password="p@ss") as node:
+        monkeypatch.chdir(authority.file.parent)
+        monkeypatch.setenv("NERVIX_CA_FILE", authority.file.name)
+        monkeypatch.setenv("NERVIX_PASSWORD", "p@ss")
+        with ScratchDomain(node.uri) as scratch:
+            monkeypatch.chdir(tmp_path)
+            monkeypatch.setenv("NERVIX_PASSWORD", "wrong")
+            scratch.connect().close()
+            for name, value in scratch.environ.items():
+                monkeypatch.setenv(name, value)
+            with nervix_ffi.connect() as session:
+                assert session.domain == scratch.domain
 
 
 @pytest.mark.slow
