@@ -114,7 +114,11 @@ class Tap:
                         self.refused_at.append(time.monotonic())
                         self._lock.notify_all()
                         continue
-                    server = socket.create_connection(self._upstream)
+                    try:
+                        server = socket.create_connection(self._upstream)
+                    except ConnectionError:  # The node's reset can arrive before connect returns.
+                        client.close()
+                        continue
                     self._sockets += [client, server]
                     recorded = Recording()
                     self.connections.append(recorded)
@@ -145,10 +149,12 @@ class Tap:
                 # Record first, so that the bytes are visible by the time the peer reacts.
                 recording += data
                 sink.sendall(data)
-            sink.shutdown(socket.SHUT_WR)
         except OSError:
             pass
         finally:
+            # Also after a reset, or the other peer would wait for its own timeout.
+            with contextlib.suppress(OSError):
+                sink.shutdown(socket.SHUT_WR)
             if closed is not None:
                 closed.set()
 
