@@ -189,7 +189,7 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
         shutil.copy(ROOT / name, folder)
     for program in [
         *PROGRAMS,
-        ["-m", "pytest", "-q", "--tb=short", "--basetemp=tmp", *PORTABLE_TESTS],
+        ["-m", "pytest", "-q", "-n2", "--tb=short", "--basetemp=tmp", *PORTABLE_TESTS],
     ]:
         run("wine", home / "python.exe", *program, cwd=folder, **wine)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import wraps
@@ -93,7 +94,9 @@ async def test_cancelled_command_can_be_rerun(node: LoopbackNode, session: aio.S
     with pytest.raises(asyncio.CancelledError) as caught:
         await task
     node.control("release")
-    again = await caught.value.execution.run(timeout=TIMEOUT_S)  # type: ignore[attr-defined]
+    # Python 3.10 raises a new error outside the task.
+    error: Any = caught.value if sys.version_info >= (3, 11) else caught.value.__context__
+    again = await error.execution.run(timeout=TIMEOUT_S)
     assert again.completed
     assert node.counts()["executed"][again.reference] == 1
 

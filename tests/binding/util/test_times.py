@@ -165,14 +165,19 @@ def test_subclasses_keep_their_value(case: int) -> None:
     [
         ("DATETIME", pd.Timestamp(np.datetime64("12000-01-01"))),
         ("DURATION", pd.Timedelta(np.timedelta64(10**15, "s"))),
-        ("DURATION", np.timedelta64(5)),
         ("DURATION", np.timedelta64(1, "M")),
     ],
-    ids=["year-12000", "aeons", "no-unit", "month"],
+    ids=["year-12000", "aeons", "month"],
 )
 def test_values_without_nanoseconds_are_refused(kind: str, value: object) -> None:
     with pytest.raises(DataError):
         arrives(kind, value)
+
+
+@pytest.mark.filterwarnings("ignore:The 'generic' unit:DeprecationWarning")
+def test_duration_without_a_unit_is_refused() -> None:
+    with pytest.raises(DataError):
+        arrives("DURATION", np.timedelta64(5))
 
 
 def test_pydantic_fields() -> None:
