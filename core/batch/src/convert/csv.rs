@@ -15,6 +15,10 @@ const BAD_QUOTE: &str = "a quote is not closed, or text follows the closing quot
 /// Stands for the quote if there is none. It never occurs in UTF-8.
 const NO_QUOTE: u8 = 0xff;
 
+/// The fast reader sees only this much of a block. It indexes every cell of a record before
+/// `MAX_CELLS` can be checked, with up to 32 bytes for each.
+const FAST_BYTES: usize = 4 << 20;
+
 #[derive(Default)]
 pub(super) struct Cell<'a> {
     pub(super) text: Cow<'a, str>,
@@ -36,12 +40,13 @@ impl<'a> Splitter<'a> {
     pub(super) fn new(block: &'a str, options: &Options) -> Self {
         let delimiter = options.delimiter.unwrap_or(b',');
         let quote = options.quote.0.unwrap_or(NO_QUOTE);
+        let block = block.as_bytes();
         let fast_reader = ZeroCopyReaderBuilder::new()
             .delimiter(delimiter)
             .quote(quote)
             .has_headers(false)
             .flexible(true)
-            .from_reader(block.as_bytes());
+            .from_reader(block.get(..FAST_BYTES).unwrap_or(block));
         let mut reader = ReaderBuilder::new()
             .delimiter(delimiter)
             .quote(quote)
@@ -175,6 +180,7 @@ fn count_special(line: &[u8], quote: u8) -> usize {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 
@@ -196,6 +202,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn fast_reader_does_not_index_a_huge_record() {
+        let text = ",".repeat(2 * FAST_BYTES);
+        let mut reader = Splitter::new(&text, &Options::default())
+            .fast_reader
+            .unwrap();
+        assert!(reader.read_byte_record().unwrap().unwrap().len() <= FAST_BYTES + 1);
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(5000))]
 
@@ -204,9 +219,15 @@ mod tests {
             text in r#"(a|,|,|\n|\n|\r\n|"a,\n"|""|a{20}|["'\ré\u{feff}]){0,24}"#,
             options in prop::sample::select(&["", r#"{"quote":""}"#, r#"{"quote":"'"}"#][..]),
             partial: bool,
+            // The fast reader refills its buffer after 8 KiB.
+            padding in prop_oneof![9 => Just(0), 1 => 8150..8200usize],
+            hidden in prop_oneof![Just(0), 0..40usize],
         ) {
             let options = Options::parse(options)?;
-            let fast = Splitter::new(&text, &options);
+            let text = "a".repeat(padding) + &text;
+            // As in a block above `FAST_BYTES`, the fast reader's text may end anywhere.
+            let visible = text.get(..text.len().saturating_sub(hidden)).unwrap_or(&text);
+            let fast = Splitter::new(visible, &options);
             let general = Splitter { fast_reader: None, ..Splitter::new(&text, &options) };
             prop_assert_eq!(split_all(fast, &text, partial), split_all(general, &text, partial));
         }
