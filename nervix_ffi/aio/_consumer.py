@@ -342,7 +342,7 @@ class Delivery(ArrowRows, RowContainer):
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
         self._pid = os.getpid()
-        self._handle = Handle("delivery", pointer, consumer._handle.log)
+        self._handle = Handle("delivery", pointer)
         self._batch: Batch | None = None
         #: How the end of a block that did not raise settles the delivery.
         self._on_exit: Literal["ack", "retry"] | None = "ack" if consumer._auto_settle else None
@@ -550,10 +550,13 @@ class Delivery(ArrowRows, RowContainer):
     ) -> Settlement | int:
         out_ptr = ffi.new("nx_settlement *")
         try:
+            self._handle.log = self.consumer._handle.log
             await wait(self._handle, function, deadline, *arguments, TOKEN, out_ptr)
         except (UncertainError, RejectedError):
             self._unsettled = False
             raise
+        finally:
+            self._handle.log = None  # It would keep the session connected after it is closed.
         self._unsettled = False
         self.settlement = enum_or_int(Settlement, int(out_ptr[0]))
         if check and self.settlement != Settlement.CONFIRMED:

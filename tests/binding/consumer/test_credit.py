@@ -172,12 +172,13 @@ def test_outage_does_not_count_as_idle_time(session, monkeypatch):
         assert list(worker.deliveries(idle_timeout=5)) == ["redelivery"]
 
 
-def test_attributes_outlive_the_delivery_and_its_session(node):
+@pytest.mark.parametrize("finish", ["ack", "close"])
+def test_attributes_outlive_the_delivery_and_its_session(node, finish):
     with node.connect(domain=DOMAIN) as session, consumer(session, "single") as worker:
         node.publish("quiet", rows(1))
-        with worker.next(timeout=TIMEOUT_S) as delivery:
-            pass
-    wait(node, sessions=0)
+        delivery = worker.next(timeout=TIMEOUT_S)
+        getattr(delivery, finish)()
+    wait(node, sessions={"exactly": 0})
     assert (delivery.source_relay, delivery.schema) == ("quiet", worker.schema)
 
 
