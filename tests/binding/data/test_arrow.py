@@ -9,6 +9,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 import nervix_ffi
 from nervix_ffi import REDACTED, Rows
@@ -168,6 +169,28 @@ def test_rows_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Cas
             seen += check_event(case, event, by_id)
         assert sorted(seen) == sorted(by_id)
         assert case.key or seen == list(by_id)
+
+
+@pytest.mark.slow
+@settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
+@given(case=cases(), step=st.integers(1, 3), datetimes=st.booleans())
+def test_row_iterator_agrees_with_events(
+    lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, step: int, datetimes: bool
+) -> None:
+    """``Subscription.rows`` joins events into an Arrow batch; an event reads its own frame."""
+    node, session = lab
+    name = f"joined{next(SERIAL)}"
+    fields = ", ".join(field.plexus() for field in case.fields)
+    session.execute(f"CREATE SCHEMA {name} ({fields});", timeout=TIMEOUT_S)
+    session.execute(f"CREATE RELAY {name} SCHEMA {name} UNBRANCHED;", timeout=TIMEOUT_S)
+    with session.subscribe(name) as joined, session.subscribe(name) as events:
+        expected: list[dict[str, Any]] = []
+        for start in range(0, len(case.rows), step):
+            node.publish(name, to_table(case.fields, case.rows[start : start + step]), domain="lab")
+        while len(expected) < len(case.rows):
+            expected += next_event(events).rows(datetimes=datetimes)
+        rows = joined.rows(datetimes=datetimes, idle_timeout=TIMEOUT_S)
+        assert repr(list(itertools.islice(rows, len(expected)))) == repr(expected)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""A writer's fast path accepts, converts and refuses exactly as the conversion table does."""
+"""The fast paths for dicts accept, convert and refuse exactly as the conversion table does."""
 
 from __future__ import annotations
 
@@ -112,11 +112,14 @@ def test_write_agrees_with_the_conversion_table(endpoints, rows, cast):
     producer, subscription = endpoints
     convert = partial(producer.batch, cast=cast)
     expected = []
+    packed = []
     with producer.writer(cast=cast, ordered=True) as writer:
         for row in rows:
             with patch("nervix_ffi._data.rows.pack_rows", side_effect=TypeError):
                 refusal = refusal_of(lambda row: expected.extend(convert([row]).rows()), row)
+            assert refusal_of(lambda row: packed.extend(convert([row]).rows()), row) == refusal
             assert refusal_of(writer.write, row) == refusal
+    assert repr(packed) == repr(expected)
     arrived = []
     while len(arrived) < len(expected):
         arrived += subscription.next(timeout=TIMEOUT_S).rows()
