@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
@@ -126,9 +127,8 @@ class Endpoint(Uncopyable):
                 ):
                     raise
                 unavailable = error.with_traceback(None)
-            import random  # Slow to import.
-
-            pause(session, retry_until, random.uniform(backoff / 2, backoff))
+            jitter = os.urandom(1)[0] / 255  # `random` would advance a seeded generator.
+            pause(session, retry_until, backoff * (1 + jitter) / 2)
             backoff = min(2 * backoff, MAX_OPEN_BACKOFF_S)
 
     @classmethod

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
@@ -125,9 +126,8 @@ class Endpoint(Uncopyable):
                 ):
                     raise
                 unavailable = error.with_traceback(None)
-            import random  # Slow to import.
-
-            await pause(session, retry_until, random.uniform(backoff / 2, backoff))
+            jitter = os.urandom(1)[0] / 255  # `random` would advance a seeded generator.
+            await pause(session, retry_until, backoff * (1 + jitter) / 2)
             backoff = min(2 * backoff, MAX_OPEN_BACKOFF_S)
 
     @classmethod
