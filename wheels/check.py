@@ -41,6 +41,9 @@ MACOS_INTERNALS = re.compile(
     r"|_blake3_(compress_in_place_portable|hash_many_neon)"
 )
 
+#: Address randomisation sometimes keeps a process from starting under Wine. See README.md.
+WINE = ["setarch", "--addr-no-randomize", "wine"]
+
 #: The programs that must run on every platform, as arguments for Python.
 PROGRAMS = [
     [ROOT / "examples" / "flights.py"],
@@ -171,12 +174,13 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
     install(*platform, "--target", site, f"{wheel}[cli]", *TEST_PACKAGES.split())
     wine = {
         "LC_ALL": "C.UTF-8",
+        "PYTHONDONTWRITEBYTECODE": "",  # Hundreds of subprocesses import the same modules.
         "WINEDEBUG": "-all",
         "WINEDLLOVERRIDES": "mscoree,mshtml,winedbg.exe=;ucrtbase=n,b",
         "WINEPATH": f"Z:{home}/Library/bin;Z:{site}/flatc/bin",
         "WINEPREFIX": str(TOOLCHAINS / "wine"),
     }
-    run("wine", "winecfg", "-v", "win10", **wine)
+    run(*WINE, "winecfg", "-v", "win10", **wine)
     dll = TOOLCHAINS / "wine" / "drive_c" / "windows" / "system32" / "bcryptprimitives.dll"
     if not dll.exists():
         source = "wheels/wine_random.c"
@@ -191,7 +195,7 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
         *PROGRAMS,
         ["-m", "pytest", "-q", "-n2", "--tb=short", "--basetemp=tmp", *PORTABLE_TESTS],
     ]:
-        run("wine", home / "python.exe", *program, cwd=folder, **wine)
+        run(*WINE, home / "python.exe", *program, cwd=folder, **wine)
 
 
 def run_c_hosts(package: Path) -> None:

@@ -8,6 +8,7 @@ import select
 import signal
 import threading
 from contextlib import suppress
+from functools import partial
 from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Protocol
 
@@ -28,6 +29,9 @@ MAX_SLEEP_S = 86_400.0
 
 #: How many keys are taken from the library at once.
 MAX_KEYS = 64
+
+# A socket that is full, or that the core is writing to, wakes its reader without the signal's byte.
+_set_wakeup_socket = partial(signal.set_wakeup_fd, warn_on_full_buffer=False)
 
 
 class Waiter(Protocol):
@@ -129,7 +133,7 @@ class Waker:
         readable, writable = self.descriptors()
         # Signal handlers run after call instructions, but not while an iterator is consumed. So
         # neither step can be separated from its bookkeeping.
-        install = map(signal.set_wakeup_fd, [writable])
+        install = map(_set_wakeup_socket, [writable])
         restore = map(signal.set_wakeup_fd, self._replaced)
         try:
             _polled.add(self)

@@ -9,6 +9,7 @@ import os
 import subprocess
 import tempfile
 import threading
+import time
 import urllib.parse
 import weakref
 from collections.abc import Iterable, Sequence
@@ -157,12 +158,16 @@ class LoopbackNode:
                 **OWN_PROCESS_GROUP,
             )
             self._finish = weakref.finalize(self, _stop, process, os.getpid())
+            deadline = time.monotonic() + timeout
             line = _first_line(process, timeout)
             if not line:
+                timed_out = time.monotonic() >= deadline
                 self.stop()
                 errors.seek(0)
                 reason = errors.read().decode("utf-8", "replace").strip()
-                reason = reason or f"no output within {timeout} seconds"
+                if not reason and timed_out:
+                    reason = f"no output within {timeout} seconds"
+                reason = reason or f"it exited with status {process.returncode} and no message"
                 raise LoopbackError(f"the loopback node did not start: {reason}")
         started = json.loads(line)
         self._process = process

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import shutil
 import signal
 import time
 from collections.abc import Iterator
@@ -114,6 +115,13 @@ def test_startup_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setenv("NERVIX_LOOPBACK", str(silent))
     with pytest.raises(LoopbackError, match=r"\b0\.1 s"):
         LoopbackNode(timeout=0.1)
+
+
+@pytest.mark.unix
+def test_silent_exit_is_not_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NERVIX_LOOPBACK", str(shutil.which("false")))
+    with pytest.raises(LoopbackError, match="exited with status"):
+        LoopbackNode()
 
 
 @pytest.mark.unix
