@@ -198,10 +198,11 @@ def test_load_accounts_for_rows_after_disconnect(
     node.control("cut", direction="in", kind="SubmitBatchRequest", when="after", nth=3)
     result = nervix("load", "till", path, "--json")
     report = json.loads(result.stdout)
-    lost = [part["count"] for part in report["failed"] + report["unknown"]]
+    refused = report["failed"] + report["not_admitted"]
+    lost = [part["count"] for part in refused + report["unknown"]]
     assert report["unknown"]
     assert report["rows"] + sum(lost) == 200_000
-    assert result.returncode == (1 if report["failed"] else 4)
+    assert result.returncode == (1 if refused else 4)
     assert node.uri in result.stderr
 
 
