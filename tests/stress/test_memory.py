@@ -11,7 +11,17 @@ from nervix_ffi import Rows
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.stress.memory import SLACK, rss_bytes
-from tests.support import DOMAIN, GRAPH, STRESS_SEED, TIMEOUT_S, connect, flood, is_gap, reading
+from tests.support import (
+    DOMAIN,
+    GRAPH,
+    STRESS_SEED,
+    TIMEOUT_S,
+    connect,
+    eventually,
+    flood,
+    is_gap,
+    reading,
+)
 from tests.support.programs import run_python
 
 EVENTS = 40_000 if STRESS_SEED is None else 1_000_000
@@ -96,8 +106,8 @@ def test_sessions_do_not_leak_descriptors_or_threads() -> None:
         before = descriptors(), threads()
         for turn in range(30):
             open_and_end(turn)
-        assert descriptors() <= before[0]
-        assert threads() <= before[1]
+        # A session's thread releases its descriptors after the node has seen the connection end.
+        eventually(lambda: descriptors() <= before[0] and threads() <= before[1])
 
 
 def descriptors() -> int:

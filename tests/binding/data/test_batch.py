@@ -121,6 +121,10 @@ def to_python_rows(case: Case) -> list[dict[str, Any]]:
         if kind.name in ("F32", "F64"):
             width = 4 if kind.name == "F32" else 8
             return array.array("f" if width == 4 else "d", given_value.to_bytes(width, "little"))[0]
+        if kind.name == "DATETIME":
+            return nervix_ffi.Timestamp(given_value)
+        if kind.name == "DURATION":
+            return nervix_ffi.Duration(given_value)
         return given_value
 
     return [
