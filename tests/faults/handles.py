@@ -86,7 +86,7 @@ def transaction(session: Session) -> nervix_ffi.Transaction:
 
 
 def clock(session: Session) -> nervix_ffi.Clock:
-    session.use("simulation")
+    session.use("hourly")
     return session.attach_clock()
 
 

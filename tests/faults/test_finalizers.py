@@ -34,6 +34,9 @@ def shop_node() -> Iterator[LoopbackNode]:
             "CREATE RELAY latest SCHEMA sale UNBRANCHED WITH MATERIALIZED STATE LAST BY TIMESTAMP;"
         )
         node.publish("latest", [{"item": "lamp", "cents": 4200}])
+        # Under valgrind, reading ten ticks a second for each clock can take all the processor time.
+        session.execute("CREATE PACED DOMAIN hourly WITH PERIOD 1h SKEW 1h;")
+        session.execute("START;", domain="hourly")
         yield node
 
 
@@ -57,6 +60,7 @@ def test_handles_refuse_copy(shop_node: LoopbackNode) -> None:
 
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-15")
 @pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")
+@pytest.mark.timeout(900)  # Half a minute of processor time, on a machine that may be busy.
 @pytest.mark.parametrize("library", ["bundled", "imitation"])
 def test_use_while_finalizing(
     shop_node: LoopbackNode, imitations: dict[int, Path], library: str
