@@ -372,13 +372,9 @@ class ConsumerMachine(Machine):
         self.batches: dict[int, BatchModel] = {}
         #: No read has reported the detachment yet. ``undetected``: the client is unaware too.
         self.interrupted = self.undetected = False
-        #: An abandoned read is parked on the node.
-        self.parked = False
         #: Attempts that expired unread may precede the live ones.
         self.aged = False
         self.retried: list[nervix_ffi.Delivery] = []
-        #: A read was parked at an undetected detachment, so its delivery may still be returned.
-        self.kept = False
         self.stale: list[nervix_ffi.Delivery] = []
         #: Deliveries from ended attachments.
         self.revoked: list[nervix_ffi.Delivery] = []
@@ -397,8 +393,6 @@ class ConsumerMachine(Machine):
     def lost(self) -> None:
         """Model a detachment: unsettled batches will be redelivered."""
         self.interrupted = True
-        self.kept = self.undetected and self.parked
-        self.parked = False
         self.revoked += self.stale
         self.stale.clear()
         for entry in self.unsettled():
@@ -430,20 +424,19 @@ class ConsumerMachine(Machine):
         # The read after an interruption needs time to reattach.
         moment = 0.5 if self.interrupted else SHORT_TIMEOUT_S
         if self.interrupted:
+            # Until the client learns of the detachment, it returns what it has read ahead.
+            read_ahead = CREDIT if self.undetected else 0
             with contextlib.suppress(nervix_ffi.InterruptedReadError):
-                self.revoked.append(self.consumer.next(timeout=TIMEOUT_S))
-                assert self.kept, "a delivery came before the interruption was reported"
-                with pytest.raises(nervix_ffi.InterruptedReadError):
-                    self.consumer.next(timeout=TIMEOUT_S)
-            self.interrupted = self.undetected = self.kept = False
+                for _ in range(read_ahead + 1):
+                    self.revoked.append(self.consumer.next(timeout=TIMEOUT_S))
+                pytest.fail("a delivery came before the interruption was reported")
+            self.interrupted = self.undetected = False
         possible = bool(self.available()) and len(self.unsettled()) < CREDIT
         try:
             delivery = self.consumer.next(timeout=TIMEOUT_S if possible else moment)
         except nervix_ffi.DeadlineError:
             assert not possible
-            self.parked = True
             return None
-        self.parked = False
         assert len(self.unsettled()) < CREDIT, "more is unsettled than was granted"
         (number,) = ids(delivery)
         entry = self.batches[number]
