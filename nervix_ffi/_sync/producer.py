@@ -212,6 +212,7 @@ class Producer(Endpoint):
 
         A failed batch does not stop the load, which raises after it has sent the whole source.
         Any exception, including one from the source, carries the result as ``load_result``.
+        Only a KeyboardInterrupt just as the call is entered or returns can lack it.
 
         Args:
             source: A file, folder, glob or URL; a DataFrame, LazyFrame, Dataset or other Arrow

@@ -31,7 +31,8 @@ POLL_S = 0.25
 #: How long to wait for another process to unlock the file.
 _BUSY_S = 30
 
-_VERSION = 1
+#: Version 1 stored times in seconds, which would be misread as long expired.
+_VERSION = 2
 
 _SCHEMA = f"""
 CREATE TABLE writes (
@@ -189,7 +190,7 @@ class JournalFile:
                 self._execute(statement)
         elif self._execute("PRAGMA user_version") != [(_VERSION,)]:
             raise JournalError(
-                f"{self.path} is the journal of a newer nervix-ffi, "
+                f"{self.path} is the journal of an older or newer nervix-ffi, "
                 "or a database of another program"
             )
 

@@ -59,10 +59,11 @@ def test_corrupt_file_is_left_untouched(path: Path) -> None:
     assert list(path.parent.iterdir()) == [path]
 
 
-def test_newer_version_is_left_untouched(path: Path) -> None:
+@pytest.mark.parametrize("version", [1, 99])
+def test_other_version_is_left_untouched(path: Path, version: int) -> None:
     WriteJournal(path).close()
     db = sqlite3.connect(path)
-    db.execute("PRAGMA user_version = 99")
+    db.execute(f"PRAGMA user_version = {version}")
     db.close()
     before = path.read_bytes()
     with pytest.raises(JournalError, match=path.name) as caught:
