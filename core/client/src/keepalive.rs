@@ -56,9 +56,7 @@ impl Keepalive {
                 reason = match stream.coalesce(cx, |cx| Pin::new(&mut connection).poll(cx)) {
                     Poll::Ready(Ok(Ok(()))) => Poll::Ready("the connection was closed".to_owned()),
                     Poll::Ready(Ok(Err(error))) => Poll::Ready(describe_error(&error)),
-                    Poll::Ready(Err(error)) => {
-                        Poll::Ready(format!("the connection broke: {error}"))
-                    }
+                    Poll::Ready(Err(error)) => Poll::Ready(error.to_string()),
                     Poll::Pending => ping_timeout.as_mut().poll(cx),
                 };
             }

@@ -571,11 +571,8 @@ fn decode_message(encoded: &[u8]) -> String {
 
 /// Describes a stream or connection error.
 pub(crate) fn describe_error(error: &h2::Error) -> String {
-    if error.is_io() {
-        return match error.get_io() {
-            Some(error) => format!("the connection broke: {error}"),
-            None => "the connection broke".to_owned(),
-        };
+    if let Some(error) = error.get_io() {
+        return error.to_string();
     }
     let initiator = if error.is_remote() {
         "the server"
@@ -585,6 +582,6 @@ pub(crate) fn describe_error(error: &h2::Error) -> String {
     match (error.is_reset(), error.is_go_away(), error.reason()) {
         (true, _, Some(reason)) => format!("{initiator} reset the stream: {reason}"),
         (_, true, Some(reason)) => format!("{initiator} closed the connection: {reason}"),
-        _ => format!("the connection failed: {error}"),
+        _ => error.to_string(),
     }
 }

@@ -34,7 +34,7 @@ const NAMES: [&str; 17] = [
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable(reason) => f.write_str(reason),
+            Self::Unreachable(reason) | Self::Lost(reason) => f.write_str(reason),
             Self::Status {
                 code: UNAUTHENTICATED,
                 message,
@@ -56,7 +56,6 @@ impl fmt::Display for Cause {
                     "ended the call with {name} (grpc-status {code}): {message}"
                 )
             }
-            Self::Lost(reason) => write!(f, "the connection ended: {reason}"),
             Self::Violation(reason) => write!(
                 f,
                 "broke the protocol: {reason}; the server and this package may be different builds"
