@@ -82,6 +82,10 @@ impl Consumer {
     fn forget_attachment(&mut self) {
         self.started = false;
         self.reads = 0;
+        self.discard_ready();
+    }
+
+    fn discard_ready(&mut self) {
         self.ready.clear();
         self.ready_bytes = 0;
         self.overflowed = false;
@@ -246,7 +250,7 @@ impl Endpoints {
                     consumer.discard_expired(cx, contract);
                 }
                 ReadEmitterDisposition::EmitterConsumerEnded => {
-                    self.on_detached(cx, id, "the server ended the consumer's attachment", false);
+                    self.on_detached(cx, id, "the server ended it", false);
                 }
             },
             ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => {
@@ -267,6 +271,19 @@ impl Endpoints {
             _ => return Err(Violation::new("C-4", "a reply that does not answer a read")),
         }
         Ok(())
+    }
+
+    /// Drops what an ended attachment has read ahead, since it cannot be settled (EC-6). The next
+    /// read reports the end.
+    pub(super) fn discard_revoked(&mut self, id: EndpointId, attachment: AttachmentId) {
+        let Some(endpoint) = self.by_id.get_mut(&id) else {
+            return;
+        };
+        if let Side::Consumer(consumer) = &mut endpoint.side {
+            if endpoint.attach_state == AttachState::Attached(attachment) {
+                consumer.discard_ready();
+            }
+        }
     }
 
     /// Keeps each consumer's reads in flight, up to its credit (EC-2).

@@ -198,7 +198,7 @@ impl Endpoints {
                 };
                 self.on_read_reply(cx, id, attachment, body)?
             }
-            (PendingRequest::Settle(id), body) => self.settlements.on_reply(cx, id, body)?,
+            (PendingRequest::Settle(id), body) => self.on_settle_reply(cx, id, body)?,
             // A busy server has not released the attachment, so retry (C-6).
             (PendingRequest::Close(id, _), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
@@ -312,11 +312,12 @@ impl Endpoints {
                 cx.finish(call, Ok(CallResult::Endpoint(id, contract)));
             }
             OpenReply::Refused(refusal, message) => {
-                let message = format!(
-                    "the server refused to open it: {}: {}",
-                    refusal.text(),
+                let reason = if message.is_empty() {
+                    refusal.text().to_owned()
+                } else {
                     truncate_message(message)
-                );
+                };
+                let message = format!("cannot open {}: {reason}", open.request.endpoint);
                 let error = Error {
                     refusal: Some(refusal),
                     ..Error::new(ErrorKind::Rejected, message)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nervix_wire::types::{
-    ClientRequest, EmitterBatchDecision, ReplyBody, SettleEmitterBatchRequest,
+    ClientRequest, EmitterBatchDecision, EmitterSettlement, ReplyBody, SettleEmitterBatchRequest,
 };
 use nervix_wire::Violation;
 
@@ -78,12 +78,7 @@ impl Settlements {
         }
     }
 
-    pub(super) fn on_reply(
-        &mut self,
-        cx: &mut Context,
-        id: u64,
-        body: ReplyBody,
-    ) -> Result<(), Violation> {
+    fn on_reply(&mut self, cx: &mut Context, id: u64, body: ReplyBody) -> Result<(), Violation> {
         let result = match body {
             ReplyBody::SettleEmitterBatchOutcome(outcome) => {
                 let settlement = Settlement::from(outcome.disposition);
@@ -274,6 +269,20 @@ impl PendingSettlement {
 }
 
 impl Endpoints {
+    pub(super) fn on_settle_reply(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        body: ReplyBody,
+    ) -> Result<(), Violation> {
+        let has_ended = matches!(&body, ReplyBody::SettleEmitterBatchOutcome(outcome)
+            if outcome.disposition == EmitterSettlement::ConsumerEnded);
+        if let Some(settlement) = self.settlements.by_id.get(&id).filter(|_| has_ended) {
+            self.discard_revoked(settlement.consumer, settlement.attachment);
+        }
+        self.settlements.on_reply(cx, id, body)
+    }
+
     /// Queues a settlement. Without a call, any result but a confirmation is logged.
     pub(crate) fn settle(
         &mut self,

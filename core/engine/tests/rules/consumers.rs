@@ -1061,6 +1061,26 @@ fn late_reads_do_not_reach_the_next_attachment() {
     assert_eq!(expect_reads(&mut harness, conn).len(), 3);
 }
 
+// rule: EC-6
+#[test]
+fn ended_settlement_discards_deliveries_read_ahead() {
+    let (mut harness, conn) = Harness::connected();
+    let consumer = open_with_credit(&mut harness, conn, 2);
+    let call = harness.call(Call::NextDelivery(consumer));
+    let reads = expect_reads(&mut harness, conn);
+    harness.reply(conn, reads[0], delivery(1, 1));
+    harness.reply(conn, reads[1], delivery(2, 2));
+    let reads = expect_reads(&mut harness, conn);
+    let first = harness.delivery(call);
+    harness.settle(&first, Decision::Ack);
+    let (id, _) = harness.expect_settlement(conn);
+    harness.reply(conn, id, settled(EmitterSettlement::ConsumerEnded));
+    let call = harness.call(Call::NextDelivery(consumer));
+    assert!(harness.is_waiting(call));
+    harness.reply(conn, reads[0], consumer_ended());
+    harness.fails(call, ErrorKind::Interrupted);
+}
+
 // ---- background acknowledgements
 
 fn warnings(harness: &mut Harness) -> Vec<String> {
