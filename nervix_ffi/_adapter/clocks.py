@@ -21,7 +21,7 @@ from nervix_ffi._native.library import (
     ffi,
     official,
 )
-from nervix_ffi._native.marshal import NULL, call_with_outputs, unsupported_error
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._results.clock_events import PACING
 from nervix_ffi.enums import ClockState
@@ -72,6 +72,15 @@ def _next_event(session: CData, reader: Reader | None, token: CData, out: CData)
     event = session_state(session).clocks.next(reader, token)
     if event is not None:
         out[0] = official.nx_clock_event_retain(event)
+    return NULL
+
+
+@replacement
+def nxx_clock_read(clock: CData, out: CData) -> CData:
+    session, reader = _clock_readers[address_of(clock)]
+    session_state(session).clocks.finish_detaching()
+    if not reader.ended:
+        check(official.nx_session_domain_clock(session, reader.domain, len(reader.domain), out))
     return NULL
 
 

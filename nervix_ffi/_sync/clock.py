@@ -222,8 +222,6 @@ class Clock(Stream[ClockEvent]):
         self._pointer = pointer
         self._events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
         self._detach = detach
-        #: Set by ``close``, so that this object leaves a later attachment of the domain alone.
-        self._closed = False
         self.domain = domain
 
     def __repr__(self) -> str:
@@ -247,10 +245,13 @@ class Clock(Stream[ClockEvent]):
         Raises:
             ClosedError: The clock is no longer attached.
         """
-        reading = read_clock(self._session._handle, self.domain)
-        if reading is None or self._closed:
+        handle = self._session._handle
+        _session = handle.pointer  # Must outlive the call, even if another thread closes it.
+        out = Owner("nx_domain_clock", lib.nx_domain_clock_release)
+        check(lib.nxx_clock_read(self._pointer, out.address))
+        if not out:
             raise ClosedError(self._closed_message)
-        return reading
+        return ClockReading(handle, out.pointer)
 
     def now(self) -> Timestamp:
         """Return the domain's current time without waiting.
@@ -335,11 +336,13 @@ class Clock(Stream[ClockEvent]):
         except BaseException:
             self._detach_later()
             raise
-        self._closed = True
 
     def _is_attached(self) -> bool:
-        handle = self._session._handle
-        return not (self._closed or handle.closed) and read_clock(handle, self.domain) is not None
+        try:
+            self.read()
+        except ClosedError:
+            return False
+        return True
 
     def _detach_later(self) -> None:
         """Detach in the background, unless another Clock follows the same domain."""

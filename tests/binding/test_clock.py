@@ -152,10 +152,20 @@ def test_attach_and_detach_once(node: LoopbackNode, session: nervix_ffi.Session)
         session.next_clock_event(timeout=0.05)
 
 
-def test_closed_clock_leaves_a_later_attachment_alone(
-    session: nervix_ffi.Session, clock: nervix_ffi.Clock
+@pytest.mark.parametrize("ended_by", ["close", "another clock", "a statement", "an exception"])
+def test_ended_clock_leaves_a_later_attachment_alone(
+    session: nervix_ffi.Session, clock: nervix_ffi.Clock, ended_by: str
 ) -> None:
-    clock.close(timeout=TIMEOUT_S)
+    if ended_by == "close":
+        clock.close(timeout=TIMEOUT_S)
+    elif ended_by == "another clock":
+        session.attach_clock(timeout=TIMEOUT_S).close(timeout=TIMEOUT_S)
+    elif ended_by == "a statement":
+        session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
+    else:
+        with contextlib.suppress(KeyError), clock:
+            raise KeyError
+    list(clock)
     with session.attach_clock(timeout=TIMEOUT_S) as later:
         clock.close(timeout=TIMEOUT_S)
         assert later.read().domain == DOMAIN

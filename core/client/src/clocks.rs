@@ -93,6 +93,12 @@ impl Session {
 }
 
 impl Clock {
+    /// Returns the latest state, without blocking. Returns `None` once this attachment has ended,
+    /// even if the domain's clock was attached again.
+    pub fn read(&self) -> Result<Option<DomainClock>, Error> {
+        self.session.enter(|engine, _| engine.read_clock(self.id))
+    }
+
     /// Waits for the next event. Returns `None` once the clock is detached and drained.
     pub fn next(&self, cancel: Option<&Cancel>) -> Result<Option<ClockEvent>, Error> {
         match self

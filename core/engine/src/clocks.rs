@@ -100,6 +100,12 @@ impl Clocks {
         })
     }
 
+    /// Returns a snapshot of one attachment, or `None` if it has ended.
+    pub(crate) fn read_attachment(&self, id: ClockId) -> Option<DomainClock> {
+        let clock = self.clocks.values().find(|clock| clock.id == id)?;
+        self.read(&clock.domain)
+    }
+
     /// Returns whether the clock is waiting to be reattached.
     pub(crate) fn is_lost(&self, domain: &str) -> bool {
         let lost = |clock: &Clock| matches!(clock.state, AttachState::Waiting(_));

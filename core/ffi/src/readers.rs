@@ -66,6 +66,10 @@ export! {
         out.put_boxed(session.clock(&domain.canonical(), cancel.as_ref())?)
     }
 
+    fn nxx_clock_read(clock: &Clock, out: Out<*mut DomainClock>) -> FfiResult {
+        out.put_shared(clock.read()?.map(Arc::new))
+    }
+
     fn nxx_clock_next(
         clock: &Clock,
         cancel: Option<Cancel>,

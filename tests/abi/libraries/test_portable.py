@@ -261,6 +261,16 @@ def test_interrupted_detach_ends_clock(nervix: Any, node: LoopbackNode, session:
     assert BackgroundCall(lambda: list(clock)).result() == []
 
 
+def test_ended_clock_leaves_a_later_attachment_alone(nervix: Any, session: Any) -> None:
+    clock = session.attach_clock()
+    session.execute("DETACH DOMAIN CLOCK;")
+    with session.attach_clock() as later:
+        clock.close()
+        assert later.read().domain == clock.domain
+        with pytest.raises(nervix.ClosedError):
+            clock.read()
+
+
 def test_sleep_waits_during_outage(nervix: Any, node: LoopbackNode, session: Any) -> None:
     session.execute("ATTACH DOMAIN CLOCK;")
     reading = session.domain_clock()

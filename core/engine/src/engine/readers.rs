@@ -156,6 +156,11 @@ impl Engine {
         self.clocks.add_reader(domain)
     }
 
+    /// Returns the state of a dedicated reader's clock, or `None` if its attachment has ended.
+    pub fn read_clock(&self, clock: ClockId) -> Option<DomainClock> {
+        self.clocks.read_attachment(clock)
+    }
+
     /// Removes a dedicated reader. The clock stays attached.
     pub fn remove_clock_reader(&mut self, now: Now, clock: ClockId) {
         self.clocks.remove_reader(clock);

@@ -372,6 +372,7 @@ impl<'n> Harness<'n> {
             );
             self.step("nx_session_next_clock_event", &[]);
             self.step("nxx_session_clock", &[("domain", Override::Text(b"p"))]);
+            self.step("nxx_clock_read", &[]);
             self.step("nxx_clock_next", &[]);
             self.step("nxx_session_sleep_until", &[]);
         }

@@ -24,11 +24,12 @@ pub enum Argument {
 }
 
 /// Functions that may succeed with a NULL result.
-const MAY_BE_NULL: [&str; 5] = [
+const MAY_BE_NULL: [&str; 6] = [
     "nx_session_domain_clock",
     "nx_producer_release",
     "nxx_subscription_peek",
     "nxx_subscription_peek_rows",
+    "nxx_clock_read",
     "nxx_clock_next",
 ];
 
