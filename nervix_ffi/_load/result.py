@@ -89,7 +89,7 @@ class LoadResult:
 
     >>> with session.open_producer("till") as till:
     ...     result = till.load([{"item": "lamp", "cents": 4200}])
-    >>> result.rows, result.failed, result.completed
+    >>> result.rows, result.failed_ranges, result.completed
     (1, [], True)
 
     Pass it to ``Producer.load`` as ``resume`` to send the remaining rows. Results can be pickled,
@@ -127,17 +127,17 @@ class LoadResult:
         return sum((RowCounts._of(rows.outcome, rows.count) for rows in self._ranges), RowCounts())
 
     @property
-    def not_admitted(self) -> list[RowRange]:
+    def not_admitted_ranges(self) -> list[RowRange]:
         """Rows that were refused or never sent. They had no effect, so resuming sends them."""
         return self._select("not_admitted")
 
     @property
-    def failed(self) -> list[RowRange]:
+    def failed_ranges(self) -> list[RowRange]:
         """Rows whose batch failed in the graph. They may have had effects."""
         return self._select("failed")
 
     @property
-    def unknown(self) -> list[RowRange]:
+    def unknown_ranges(self) -> list[RowRange]:
         """Rows that were sent and have no known outcome. They may have had effects."""
         return self._select("unknown")
 
@@ -185,9 +185,9 @@ class LoadResult:
     def __str__(self) -> str:
         lines = [f"{_count_rows(self.rows)} completed"]
         for ranges, status in (
-            (self.not_admitted, "not admitted"),
-            (self.failed, "in failed batches"),
-            (self.unknown, "possibly completed"),
+            (self.not_admitted_ranges, "not admitted"),
+            (self.failed_ranges, "in failed batches"),
+            (self.unknown_ranges, "possibly completed"),
         ):
             if ranges:
                 count = _count_rows(sum(rows.count for rows in ranges))

@@ -127,7 +127,8 @@ def load(
                 )
     total = sum(results, LoadResult())
     if not total.completed:
-        raise click.exceptions.Exit(FAILED if total.failed or total.not_admitted else UNKNOWN)
+        counts = total.counts
+        raise click.exceptions.Exit(FAILED if counts.failed or counts.not_admitted else UNKNOWN)
 
 
 def _display_name(source: str) -> str:
@@ -177,14 +178,18 @@ def _report(
         "rows": result.rows,
         "resume_offset": result.resume_offset,
     }
-    for kind in ("not_admitted", "failed", "unknown"):
+    for kind, ranges in (
+        ("not_admitted", result.not_admitted_ranges),
+        ("failed", result.failed_ranges),
+        ("unknown", result.unknown_ranges),
+    ):
         report[kind] = [
             {
                 "first": rows.first,
                 "count": rows.count,
                 "outcome": rows.outcome and str(rows.outcome),
             }
-            for rows in getattr(result, kind)
+            for rows in ranges
         ]
     if error is not None:
         report["error"] = {"message": str(error) or "interrupted"}

@@ -32,7 +32,7 @@ from nervix_ffi import (
 )
 from nervix_ffi.enums import OpenRefusal
 from nervix_ffi.ray._ledger import Attempt, Claim, Report
-from nervix_ffi.ray._slices import STATUSES, RowStore, hash_slice, iter_slices
+from nervix_ffi.ray._slices import RowStore, hash_slice, iter_slices
 
 #: How often a slice's rows are offered while they are safe to send again.
 _SEND_ROUNDS = 4
@@ -193,7 +193,10 @@ class Sink(Datasink[None]):
         counts = RowCounts(
             result.counts.completed, **{status: sum(map(len, left[status])) for status in left}
         )
-        outcomes = [rows.outcome for rows in result.failed + result.unknown + result.not_admitted]
+        outcomes = [
+            rows.outcome
+            for rows in result.failed_ranges + result.unknown_ranges + result.not_admitted_ranges
+        ]
         reasons = [str(outcomes[0])] if outcomes and outcomes[0] and not error else []
         try:
             error = self._save(table, left, _file_name(attempt, index), error)
@@ -232,7 +235,7 @@ class Sink(Datasink[None]):
                 sender.close()
                 continue
             failure = None
-            if not (result.not_admitted or (resend and result.unknown)):
+            if not (result.not_admitted_ranges or (resend and result.unknown_ranges)):
                 break
         return result, failure
 
@@ -278,10 +281,12 @@ def _file_name(attempt: Attempt, index: int) -> str:
 
 def _find_left_rows(result: LoadResult, total: int, in_doubt: bool) -> dict[str, list[range]]:
     """Return the rows of a slice that were not completed, by status."""
-    left = {
-        status: [range(rows.first, rows.stop) for rows in getattr(result, status)]
-        for status in STATUSES
+    ranges = {
+        "not_admitted": result.not_admitted_ranges,
+        "failed": result.failed_ranges,
+        "unknown": result.unknown_ranges,
     }
+    left = {status: [range(rows.first, rows.stop) for rows in ranges[status]] for status in ranges}
     if unread := range(max((rows.stop for rows in result.ranges), default=0), total):
         left["not_admitted"].append(unread)
     if in_doubt:  # An earlier attempt may have sent what this one did not.

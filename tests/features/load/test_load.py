@@ -97,7 +97,7 @@ def test_failed_and_unknown_rows_are_reported_not_resent(node: LoopbackNode) -> 
         loaded = quick.load(
             ROWS, ordered=True, check=False, progress=lambda rows, _: done.append(rows)
         )
-    ((part,), failed) = loaded.unknown, loaded.failed
+    ((part,), failed) = loaded.unknown_ranges, loaded.failed_ranges
     assert (part.first, part.count, failed, loaded.rows) == (0, 16_384, [], 40_000 - 16_384)
     assert done == [16_384, 32_768, 40_000]
     assert re.search(r"\b0\b.*16383.*OUTCOME_UNKNOWN INTERRUPTED", str(loaded))
@@ -114,7 +114,7 @@ def test_source_error_keeps_earlier_rows(node: LoopbackNode) -> None:
             quick.load(source())
         assert caught.value.row == 40_000
         loaded = caught.value.load_result
-        assert loaded.rows + sum(part.count for part in loaded.unknown) == 40_000
+        assert loaded.rows + sum(part.count for part in loaded.unknown_ranges) == 40_000
         with pytest.raises(TypeError):
             quick.load(5)  # type: ignore[arg-type]
         with pytest.raises(FileNotFoundError):

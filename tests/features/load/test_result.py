@@ -43,7 +43,7 @@ def test_results_add_up_but_a_sum_cannot_be_resumed() -> None:
     good = LoadResult([RowRange(0, 5, OUTCOMES["completed"])])
     bad = LoadResult([RowRange(0, 2, OUTCOMES["failed"])])
     total = sum([good, bad, good])
-    assert (total.rows, total.failed, total.completed) == (10, bad.failed, False)
+    assert (total.rows, total.failed_ranges, total.completed) == (10, bad.failed_ranges, False)
     with pytest.raises(InvalidArgumentError):
         LoadRecord(0, total, ())
 

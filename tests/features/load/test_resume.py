@@ -56,11 +56,19 @@ def test_resume_sends_only_rows_never_admitted(node, monkeypatch, each_api, erro
         with pytest.raises(error_class) as caught:
             producer.load(adapt(source(), each_api))
         first = pickle.loads(pickle.dumps(caught.value.load_result))
-        assert spans(first.not_admitted + first.failed + first.unknown) == [(0, 2), (2, 4), (4, 6)]
+        assert spans(first.not_admitted_ranges + first.failed_ranges + first.unknown_ranges) == [
+            (0, 2),
+            (2, 4),
+            (4, 6),
+        ]
         assert (first.rows, first.resume_offset, first.completed) == (2, None, False)
         with session.subscribe("quiet") as quiet:
             second = producer.load(rows(*range(10)), resume=first, ordered=True)
-            assert (second.rows, second.failed, second.unknown) == (6, first.failed, first.unknown)
+            assert (second.rows, second.failed_ranges, second.unknown_ranges) == (
+                6,
+                first.failed_ranges,
+                first.unknown_ranges,
+            )
             resend = ["failed", "unknown"]
             override_reply(node, SUBMIT, "Draining")
             refused = producer.load(rows(*range(10)), resume=second, resend=resend, check=False)
