@@ -1,4 +1,4 @@
-"""Connection settings, from arguments, a URL and the environment, in that order of precedence."""
+"""The settings of a session (from arguments, a URL and the environment) and of a command."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 from nervix_ffi._native.lexer import fold_name
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import check, encode, optional
+from nervix_ffi._native.marshal import NULL, check, encode, optional
 from nervix_ffi._native.owner import adopt
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
+    from nervix_ffi._results.outcome import PreviewId
 
 DEFAULT_SERVER = "http://127.0.0.1:47391"
 DEFAULT_USER = "default"
@@ -214,10 +215,42 @@ def read_settings(
     url_timeouts = {name: from_url[name] for name in TIMEOUT_OPTIONS if name in from_url}
     return Settings(
         tuple(servers),
-        None if domain is None else fold_name(domain, "domain"),
+        None if domain in (None, "") else fold_name(domain, "domain"),
         DEFAULT_USER if username is None and password is not None else username,
         password,
         ca_file,
         url_timeouts | {name: value for name, value in timeouts.items() if value is not None},
         tuple(variables),
     )
+
+
+def prepare_options(
+    domain: str | None,
+    transaction: str | None,
+    reference: str | None,
+    position: int | None,
+    preview: PreviewId | None,
+) -> CData:
+    """Return an nxx_prepare_options, or NULL if every option is None."""
+    if (domain, transaction, reference, position, preview) == (None,) * 5:
+        return NULL
+    options = adopt(lib.nxx_prepare_options_new(), lib.nxx_prepare_options_free)
+    if domain is not None:
+        data = encode(fold_name(domain, "domain"), "the domain")
+        check(lib.nxx_prepare_options_domain(options, data, len(data)))
+    if transaction is not None:
+        data = encode(transaction, "the transaction")
+        check(lib.nxx_prepare_options_transaction(options, data, len(data)))
+    if reference is not None:
+        data = encode(reference, "the reference")
+        check(lib.nxx_prepare_options_reference(options, data, len(data)))
+    if position is not None:
+        check(lib.nxx_prepare_options_position(options, position))
+    if preview is not None:
+        data = encode(preview.transaction, "the transaction")
+        check(
+            lib.nxx_prepare_options_preview(
+                options, data, len(data), preview.position, preview.digest, len(preview.digest)
+            )
+        )
+    return options

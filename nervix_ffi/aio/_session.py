@@ -23,13 +23,13 @@ from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._native.prepare_options import prepare_options
-from nervix_ffi._native.settings import Settings, read_settings
+from nervix_ffi._native.settings import Settings, prepare_options, read_settings
 from nervix_ffi._plan.aio import Plan, run_statements
-from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
     Statement,
     bind_params,
+    find_client_schema,
+    find_fields,
     find_unfinished_begin,
     is_subscribe_statement,
     naming_file,
@@ -109,7 +109,8 @@ async def connect(
     >>> session = await nervix_ffi.aio.connect("nervixs://ada:secret@node-1/shop")
 
     Arguments override the URL, which overrides ``NERVIX_SERVER``, ``NERVIX_USERNAME``,
-    ``NERVIX_PASSWORD``, ``NERVIX_DOMAIN`` and ``NERVIX_CA_FILE``.
+    ``NERVIX_PASSWORD``, ``NERVIX_DOMAIN`` and ``NERVIX_CA_FILE``. An empty ``domain`` or
+    ``ca_file`` means none, whatever the variable says.
 
     Args:
         server: An address, several addresses to try, or a ``nervix://`` URL. ``https://`` and

@@ -25,8 +25,8 @@ from nervix_ffi._plexus.statements import Statement
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi._util.platform import NODE_FILE, OWN_PROCESS_GROUP
 from nervix_ffi.errors import Error
-from nervix_ffi.testing._environ import environ_for
 from nervix_ffi.testing._graph import IsolatedGraph, is_check
+from nervix_ffi.testing._server import environ_for
 
 #: The environment variable that overrides the path of the node executable.
 VARIABLE = "NERVIX_LOOPBACK"
@@ -288,7 +288,7 @@ class LoopbackNode:
         Args:
             **options: Arguments for ``nervix_ffi.connect``, which override those defaults.
         """
-        defaults = {"domain": self.domain, "ca_file": "", **self._credentials}
+        defaults = {"domain": self.domain or "", "ca_file": "", **self._credentials}
         return connect(self.uri, **{**defaults, **options})
 
     def publish(

@@ -12,7 +12,6 @@ from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import naming_file, split
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.errors import CommandFailed, Error
-from nervix_ffi.testing._environ import environ_for
 from nervix_ffi.testing._graph import IsolatedGraph
 
 
@@ -108,3 +107,21 @@ def _force_stop(session: Session, timeout: float) -> None:
         session.execute("STOP ENFORCE AFTER 0s;", timeout=timeout)
     except CommandFailed:
         session.execute("STOP;", timeout=timeout)  # Older servers lack the clause, and never wait.
+
+
+def environ_for(
+    server: str,
+    *,
+    domain: str | None,
+    username: str | None = None,
+    password: str | None = None,
+    ca_file: str | os.PathLike[str] | None = None,
+) -> dict[str, str]:
+    """Return every variable that ``connect`` reads. An empty one hides an inherited value."""
+    return {
+        "NERVIX_SERVER": server,
+        "NERVIX_DOMAIN": domain or "",
+        "NERVIX_USERNAME": username or "",
+        "NERVIX_PASSWORD": password or "",
+        "NERVIX_CA_FILE": os.fspath(ca_file or ""),
+    }

@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 
 from nervix_ffi import Schema
 from nervix_ffi._native.lexer import redact, tokenize
-from nervix_ffi._plexus.show_create import find_client_schema, find_fields
-from nervix_ffi._plexus.statements import split
+from nervix_ffi._plexus.statements import find_client_schema, find_fields, split
 from nervix_ffi.cli._shell import unfinished
 
 FRAGMENTS = [*"'\"$`;{}=,\n é世1a", "//", " CONFIG ", " WITH PASSWORD "]

@@ -224,6 +224,12 @@ def test_default_domain() -> None:
         assert node.domain == "pond"
 
 
+def test_connect_ignores_the_domain_of_another_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NERVIX_DOMAIN", "shop")
+    with LoopbackNode() as node, node.connect() as session:
+        assert session.domain is None
+
+
 def test_control_error_has_status(node: LoopbackNode) -> None:
     with pytest.raises(LoopbackError, match="no_such_action") as caught:
         node.control("no_such_action")
