@@ -144,6 +144,8 @@ def nervix(
     if reference is not None and (ctx.invoked_subcommand or statements is None):
         raise click.UsageError("Use --reference with -c, or after upload, backup or restore.")
     if ctx.invoked_subcommand is not None:
+        if statements is not None:
+            raise click.UsageError(f"Run -c and {ctx.invoked_subcommand} as separate commands.")
         if json:
             raise click.UsageError(
                 f"Write --json after the command: nervix {ctx.invoked_subcommand} --json"
@@ -156,9 +158,9 @@ def nervix(
         return
     from nervix_ffi.cli._scripts import run_script
 
-    run_script(
-        connect_options, sys.stdin.read() if statements is None else statements, json, reference
-    )
+    if statements is None:
+        statements = sys.stdin.read().removeprefix("\N{BYTE ORDER MARK}")
+    run_script(connect_options, statements, json, reference)
 
 
 # click uses these names for "Did you mean" suggestions.

@@ -115,7 +115,7 @@ def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) 
     show_log()
     settings = read_settings(
         connect_options.get("server"),
-        domain=connect_options.get("domain") or None,
+        domain=connect_options.get("domain"),
         username=connect_options.get("user"),
         password=None,
         ca_file=connect_options.get("ca_file"),
@@ -130,7 +130,7 @@ def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) 
             connect_options.get("server"),
             username=connect_options.get("user"),
             password=password,
-            domain=connect_options.get("domain") or None,
+            domain=connect_options.get("domain"),
             ca_file=connect_options.get("ca_file"),
             request_timeout=connect_options.get("timeout"),
             retry_timeout=connect_options.get("timeout"),

@@ -74,7 +74,9 @@ class _Folder:
 @click.option(
     "-f", "--format", "file_format", type=click.Choice(FORMATS), default="jsonl", show_default=True
 )
-@click.option("-n", "--count", type=click.IntRange(1), help="Stop after this many deliveries.")
+@click.option(
+    "-n", "--count", type=click.IntRange(1), help="Stop after this many distinct batches."
+)
 @click.option(
     "--fields",
     help='The emitter\'s fields, if the server does not report them: "item STRING, cents I64".',
@@ -129,8 +131,9 @@ def consume(
                     f"Waiting for rows. Each delivery becomes a file in {folder}. Ctrl-C to stop.",
                     "dim",
                 )
+        identities: set[bytes] = set()
         try:
-            for taken, delivery in enumerate(consumer, 1):
+            for delivery in consumer:
                 if stdout is not None:
                     with delivery:
                         stdout.add(delivery)
@@ -142,8 +145,10 @@ def consume(
                         print_json({"file": str(path), "rows": len(delivery)})
                     else:
                         out.print(Text(str(path)))
-                if taken == count:
-                    return
+                if count is not None:
+                    identities.add(delivery.identity)
+                    if len(identities) == count:
+                        return
         except KeyboardInterrupt:
             if count is not None:
                 raise

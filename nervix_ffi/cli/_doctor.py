@@ -97,7 +97,7 @@ def doctor(connect_options: dict[str, Any], json: bool) -> None:
     for name, passed, message in _run_checks(connect_options):
         failed += [] if passed else [name]
         if json:
-            print_json({"check": name, "good": passed, "message": message})
+            print_json({"check": name, "passed": passed, "message": message})
         else:
             out.print(
                 Text.assemble(

@@ -143,15 +143,14 @@ def _print_hint(name: str, result: LoadResult, error: BaseException) -> None:
     offset = result.resume_offset
     if not offset:
         return
-    if not isinstance(error, DataError):
-        print_status(f"To resume, load {name} with --skip {offset}.")
-    elif error._source_row == offset:
+    if isinstance(error, DataError) and error._source_row == offset:
         print_status(
             f"To resume, correct the row and load {name} with --skip {offset}, "
             f"or leave the row out with --skip {offset + 1}."
         )
     elif offset > result.skipped:
-        print_status(f"To resume, correct the data and load {name} with --skip {offset}.")
+        fix = "correct the data and " if isinstance(error, DataError) else ""
+        print_status(f"To resume, {fix}load {name} with --skip {offset}.")
 
 
 def _describe(error: DataError) -> dict[str, Any]:

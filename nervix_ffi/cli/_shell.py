@@ -25,6 +25,7 @@ from nervix_ffi._native.marshal import require
 from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import split_script
 from nervix_ffi._results.graph import Graph, keywords_for
+from nervix_ffi._sync.subscription import Subscription
 from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
 from nervix_ffi.cli._output import make_table, out, print_status, show_outcome
@@ -204,8 +205,7 @@ class Shell:
         show_outcome(outcome)
         self._note_transaction(outcome)
         if outcome.subscription is not None:
-            with self._session.subscription(outcome) as rows, suppress(KeyboardInterrupt):
-                follow(rows, Screen(rows.schema.names))
+            _show_rows(self._session.subscription(outcome))
 
     def _note_transaction(self, outcome: Outcome) -> None:
         if outcome.transaction is not None:
@@ -266,11 +266,7 @@ class Shell:
     def _watch(self, argument: str) -> None:
         self._require_domain()
         relay, _, condition = argument.partition(" ")
-        with (
-            self._session.subscribe(relay, where=condition or None) as rows,
-            suppress(KeyboardInterrupt),
-        ):
-            follow(rows, Screen(rows.schema.names))
+        _show_rows(self._session.subscribe(relay, where=condition or None))
 
     def _run_file(self, path: str) -> None:
         self._session.run_script(Path(path).expanduser(), on_outcome=self._show)
@@ -308,6 +304,12 @@ def _keys() -> KeyBindings:
             buffer.insert_text("\n")
 
     return keys
+
+
+def _show_rows(subscription: Subscription) -> None:
+    """Show a subscription until Ctrl-C, then close it."""
+    with subscription, suppress(KeyboardInterrupt):
+        follow(subscription, Screen(subscription.schema.names))
 
 
 def shell(connect_options: dict[str, Any]) -> None:

@@ -14,7 +14,16 @@ import click
 from rich.live import Live
 from rich.text import Text
 
-from nervix_ffi import DeadlineError, Event, Gap, Rows, Schema, Subscription, SubscriptionEnded
+from nervix_ffi import (
+    DeadlineError,
+    Event,
+    Gap,
+    Rows,
+    Schema,
+    Subscription,
+    SubscriptionEnded,
+    SubscriptionEndedError,
+)
 from nervix_ffi._data.convert import format_rows
 from nervix_ffi._load.options import FORMATS
 from nervix_ffi._load.paths import detect_format
@@ -168,12 +177,16 @@ def follow(
         try:
             for event in _events(subscription, stop):
                 if isinstance(event, SubscriptionEnded):
-                    fail(f"The subscription has ended: {event.message or event.reason}", FAILED)
-                elif isinstance(event, Gap):
+                    raise SubscriptionEndedError(
+                        f"The subscription has ended: {event.message or event.reason}"
+                    )
+                if isinstance(event, Gap):
                     missing = (missing or 0) + (event.count or 0)
                 elif isinstance(event, Rows):
                     if event.schema.fields != subscription.schema.fields:
-                        fail("The relay's schema has changed; watch it again.", FAILED)
+                        raise SubscriptionEndedError(
+                            "The relay's schema has changed; watch it again."
+                        )
                     sink.add(event, None if count is None else count - seen)
                     seen += len(event)
                     if count is not None and seen >= count:

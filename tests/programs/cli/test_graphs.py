@@ -133,6 +133,14 @@ def test_piped_statements_with_json_output(nervix: Nervix) -> None:
     assert {"name": "status", "value": "running"} in domain["rows"]
 
 
+def test_piped_script_with_byte_order_mark(nervix: Nervix) -> None:
+    assert nervix(input="\N{BYTE ORDER MARK}LIST DOMAINS;").returncode == 0
+
+
+def test_statements_before_a_command_are_refused(nervix: Nervix) -> None:
+    assert nervix("-c", "STOP;", "graph").returncode == 2
+
+
 def test_graph_of_unknown_domain(nervix: Nervix) -> None:
     result = nervix("-d", "shopp", "graph")
     assert result.returncode == 1

@@ -38,7 +38,9 @@ def invoke(node: LoopbackNode, *arguments: str) -> Result:
         ("CREATE DOMAIN d;", "BEGIN; CREATE SCHEMA s (n I64); COMMIT;"),
     ],
 )
-def test_printed_command_recovers_the_outcome(graph: str | None, script: str) -> None:
+def test_printed_command_recovers_the_outcome(
+    graph: str | None, script: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with LoopbackNode(load=graph) as node:
         node.control("drop_reply", kind="CommandRequest", nth=script.count(";"), count=1000)
 
@@ -53,7 +55,9 @@ def test_printed_command_recovers_the_outcome(graph: str | None, script: str) ->
         # Unlike main(), CliRunner leaves the platform's newline translation on.
         printed = lost.stderr_bytes.decode().replace(os.linesep, "\n")
         hint = printed.partition("  nervix ")[2].partition(";'\n")[0] + ";'"
-        resumed = invoke(node, *shlex.split(hint))
+        with monkeypatch.context() as patch:
+            patch.setenv("NERVIX_DOMAIN", "other")
+            resumed = invoke(node, *shlex.split(hint))
         assert resumed.exit_code == 0, resumed.output
         assert invoke(node, "-c", script).exit_code == 1, "it already exists"
 

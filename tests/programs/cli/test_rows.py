@@ -179,6 +179,8 @@ def test_load_reports_results_and_errors(nervix: Nervix, tmp_path: Path) -> None
     result = nervix("load", "till", good, "--skip", 1)
     assert result.stdout.startswith(f"{good}: 1 row ")
     assert nervix("load", "till", good, bad, "--skip", 1).returncode == 2
+    result = nervix("load", "till", good, "--skip", 5)
+    assert (result.returncode, "To resume" in result.stderr) == (1, False)
     result = nervix("load", "tull", good)
     assert result.returncode == 1
     assert "tull" in result.stderr
@@ -211,7 +213,7 @@ def test_redelivery_replaces_file(
 ) -> None:
     # Drop the acknowledgement after the file is written.
     node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when="before")
-    taker = started("consume", "ledger", "-o", tmp_path / "ledger", "-n", 3)
+    taker = started("consume", "ledger", "-o", tmp_path / "ledger", "-n", 2)
     for cents in (2000, 3000):
         result = nervix("load", "till", "-", input=json.dumps({"item": "lamp", "cents": cents}))
         assert result.returncode == 0

@@ -93,6 +93,16 @@ def test_watch_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> None:
 
 
 @pytest.mark.unix
+def test_shell_outlives_a_watched_relay(shell: Terminal, node: LoopbackNode) -> None:
+    shell.enter("\\w sales")
+    node.wait(subscriptions=1)
+    node.control("execute", domain="shop", statement="DROP RELAY sales;")
+    shell.expect("The subscription has ended")
+    shell.enter("LIST DOMAINS;")
+    shell.expect("running, unpaced")
+
+
+@pytest.mark.unix
 def test_disconnect_is_shown_while_idle(shell: Terminal, node: LoopbackNode) -> None:
     node.control("cut")
     shell.expect("lost the connection")
