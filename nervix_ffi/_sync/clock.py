@@ -27,7 +27,14 @@ from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import ClockState
-from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
+from nervix_ffi.errors import (
+    CancelledError,
+    ClosedError,
+    CommandFailed,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+)
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -326,6 +333,7 @@ class Clock(Stream[ClockEvent]):
 
         Raises:
             CommandFailed: A transaction is open (Client manual, L-3).
+            DeadlineError: The timeout expired. It is safe to close the clock again.
         """
         try:
             if self._is_attached():
@@ -333,6 +341,10 @@ class Clock(Stream[ClockEvent]):
         except CommandFailed:
             if self._is_attached():  # Otherwise a concurrent detach came first.
                 raise
+        except (DeadlineError, CancelledError) as error:
+            self._detach_later()
+            # Without the execution: running it again could detach a later attachment.
+            raise type(error)("the detach is unconfirmed; close again to wait for it") from None
         except BaseException:
             self._detach_later()
             raise

@@ -26,7 +26,14 @@ from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.aio._stream import Source, Stream, bind_wait
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import ClockState
-from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
+from nervix_ffi.errors import (
+    CancelledError,
+    ClosedError,
+    CommandFailed,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+)
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -327,6 +334,7 @@ class Clock(Stream[ClockEvent]):
 
         Raises:
             CommandFailed: A transaction is open (Client manual, L-3).
+            DeadlineError: The timeout expired. It is safe to close the clock again.
         """
         try:
             if self._is_attached():
@@ -334,6 +342,10 @@ class Clock(Stream[ClockEvent]):
         except CommandFailed:
             if self._is_attached():  # Otherwise a concurrent detach came first.
                 raise
+        except (DeadlineError, CancelledError) as error:
+            self._detach_later()
+            # Without the execution: running it again could detach a later attachment.
+            raise type(error)("the detach is unconfirmed; close again to wait for it") from None
         except BaseException:
             self._detach_later()
             raise

@@ -173,6 +173,18 @@ def test_ended_clock_leaves_a_later_attachment_alone(
             clock.now()
 
 
+def test_timed_out_close_can_be_repeated(node: LoopbackNode, clock: nervix_ffi.Clock) -> None:
+    node.control("delay", kind="DetachDomainClockRequest", when="after")
+    with pytest.raises(nervix_ffi.DeadlineError, match="close again") as caught:
+        clock.close(timeout=0.05)
+    assert caught.value.execution is None
+    wait(node, held=1)
+    node.control("release")
+    clock.close(timeout=TIMEOUT_S)
+    with pytest.raises(nervix_ffi.ClosedError):
+        clock.now()
+
+
 @pytest.mark.rule("K-1")
 @pytest.mark.parametrize("with_", ["RequestFailed", "DomainNotFound"])
 def test_refused_attach(node: LoopbackNode, session: nervix_ffi.Session, with_: str) -> None:

@@ -1,7 +1,8 @@
 //! Domain clocks: events, snapshots and sleeping (B-9, B-11).
 
 use nervix_engine::{
-    Call, CallResult, ClockEvent, ClockId, DomainClock, Error, ErrorKind, PrepareOptions,
+    Call, CallResult, ClockEvent, ClockId, Disposition, DomainClock, Error, ErrorKind,
+    PrepareOptions,
 };
 
 use crate::cancel::Cancel;
@@ -34,7 +35,10 @@ impl Session {
         match (self.execute(&attach, cancel), cancel) {
             // An abandoned call may have attached the clock already, so check even after a refusal.
             (Ok(outcome), _) => self.attached_clock(domain)?.ok_or_else(|| {
-                let reason = &outcome.message;
+                let reason = match outcome.disposition {
+                    Disposition::Completed => "it was detached again by a concurrent call",
+                    _ => &outcome.message,
+                };
                 let message = format!("the clock of {domain} was not attached: {reason}");
                 Error::new(ErrorKind::Rejected, message)
             }),
