@@ -211,7 +211,10 @@ def read_settings(
             "change the address, or leave out the CA file"
         )
     domain = resolve("domain", domain)
-    username, password = resolve("username", username), resolve("password", password)
+    username = resolve("username", username) or None
+    password = resolve("password", password)
+    if username is None and password == "":
+        password = None
     url_timeouts = {name: from_url[name] for name in TIMEOUT_OPTIONS if name in from_url}
     return Settings(
         tuple(servers),

@@ -109,8 +109,8 @@ async def connect(
     >>> session = await nervix_ffi.aio.connect("nervixs://ada:secret@node-1/shop")
 
     Arguments override the URL, which overrides ``NERVIX_SERVER``, ``NERVIX_USERNAME``,
-    ``NERVIX_PASSWORD``, ``NERVIX_DOMAIN`` and ``NERVIX_CA_FILE``. An empty ``domain`` or
-    ``ca_file`` means none, whatever the variable says.
+    ``NERVIX_PASSWORD``, ``NERVIX_DOMAIN`` and ``NERVIX_CA_FILE``. An empty ``domain``, ``ca_file``
+    or pair of credentials means none, whatever the variable says.
 
     Args:
         server: An address, several addresses to try, or a ``nervix://`` URL. ``https://`` and

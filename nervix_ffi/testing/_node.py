@@ -288,8 +288,9 @@ class LoopbackNode:
         Args:
             **options: Arguments for ``nervix_ffi.connect``, which override those defaults.
         """
-        defaults = {"domain": self.domain or "", "ca_file": "", **self._credentials}
-        return connect(self.uri, **{**defaults, **options})
+        # Empty values hide the variables, which may be meant for another server.
+        defaults = {"domain": self.domain or "", "username": "", "password": "", "ca_file": ""}
+        return connect(self.uri, **{**defaults, **self._credentials, **options})
 
     def publish(
         self, relay: str, data: BatchData, *, domain: str | None = None, cast: bool = False

@@ -46,8 +46,8 @@ class ScratchDomain:
         # Resolved once, because the test may change the environment or its working directory.
         settings = read_settings(server, domain=None, username=None, password=None, ca_file=None)
         self._options: dict[str, Any] = {
-            "username": settings.username,
-            "password": settings.password,
+            "username": settings.username or "",
+            "password": settings.password if settings.username else "",
             "ca_file": os.path.abspath(settings.ca_file) if settings.ca_file else "",
         }
         self._server = server

@@ -224,10 +224,11 @@ def test_default_domain() -> None:
         assert node.domain == "pond"
 
 
-def test_connect_ignores_the_domain_of_another_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("NERVIX_DOMAIN", "shop")
+@pytest.mark.parametrize("name", ["DOMAIN", "USERNAME", "PASSWORD", "CA_FILE"])
+def test_connect_ignores_variables(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setenv(f"NERVIX_{name}", "other")
     with LoopbackNode() as node, node.connect() as session:
-        assert session.domain is None
+        assert repr(session) == f"<Session {node.uri} domain=None>"
 
 
 def test_control_error_has_status(node: LoopbackNode) -> None:
