@@ -8,7 +8,7 @@
 The asyncio API is in ``nervix_ffi.aio``.
 """
 
-import typing
+import typing as _typing
 
 from nervix_ffi._native.library import library
 
@@ -159,7 +159,7 @@ _publish(globals())
 
 __version__: str
 
-if not typing.TYPE_CHECKING:
+if not _typing.TYPE_CHECKING:
 
     def __getattr__(name):
         if name != "__version__":

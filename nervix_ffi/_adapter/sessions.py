@@ -244,7 +244,8 @@ def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData)
         return NULL
     if execution.begins_transaction:
         state.may_hold_transaction = True
-    is_recovery, execution.interrupted = execution.interrupted, True
+    is_recovery = execution.interrupted
+    execution.interrupted = True
     completed = execute()
     execution.interrupted = False
     if execution.kind == "REVERT" or (execution.kind == "COMMIT" and completed):

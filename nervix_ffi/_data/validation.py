@@ -47,7 +47,8 @@ def validate_batches(batches: Iterable[Any], file: str | None, first_row: int) -
     for batch in batches:
         if not _is_valid(batch, full=False):
             raise DataError(_MALFORMED, file=file, column=_find_oversized_column(batch))
-        previous, validated = validated, {}
+        previous = validated
+        validated = {}
         for index, column in enumerate(batch.columns):
             try:
                 buffers = _large_child_buffers(column)

@@ -65,7 +65,7 @@ def test_nothing_else_looks_public(package: griffe.Module) -> None:
     def list_unexported(module: griffe.Module) -> set[str]:
         return {name for name in module.members if name[0] != "_"} - set(module.exports)
 
-    assert list_unexported(package) == {*APIS, *PROGRAMS, "enums", "errors", "typing"}
+    assert list_unexported(package) == {*APIS, *PROGRAMS, "enums", "errors"}
     for name in APIS:
         assert list_unexported(package[name]) == set()
     for name in PROGRAMS:

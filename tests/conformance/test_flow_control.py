@@ -24,6 +24,7 @@ import nervix_ffi
 from nervix_ffi import Consumer, Producer, Session
 from nervix_ffi.enums import OpenRefusal, Settlement
 from nervix_ffi.testing import LoopbackNode
+from tests.support import eventually
 
 pytestmark = pytest.mark.real_server
 
@@ -70,10 +71,7 @@ def take(consumer: Consumer) -> int:
 
 def await_line(session: Session, subject: str, line: str) -> None:
     """Wait until the description of ``subject`` has this line."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while line not in (message := session.execute(f"DESCRIBE {subject};").message).splitlines():
-        assert time.monotonic() < deadline, message
-        time.sleep(0.01)
+    eventually(lambda: line in session.execute(f"DESCRIBE {subject};").message.splitlines())
 
 
 def status(session: Session) -> str:

@@ -31,6 +31,7 @@ from tests.support import (
     connect,
     count_requests,
     counts,
+    eventually,
     node_with,
     wait,
 )
@@ -77,15 +78,6 @@ def suspend(node: LoopbackNode, name: str = "quick") -> None:
 
 def resume(node: LoopbackNode, name: str = "quick") -> None:
     node.control("resume", domain=DOMAIN, ingestor=name)
-
-
-def until(condition: Callable[[], bool], session: nervix_ffi.Session) -> None:
-    """Run commands until the condition holds. Each reply flushes the frames sent before it."""
-    for _ in range(1000):
-        if condition():
-            return
-        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    raise AssertionError("the condition was never met")
 
 
 def disconnect(node: LoopbackNode, session: nervix_ffi.Session) -> None:
@@ -537,7 +529,7 @@ def test_exceeded_credit_ends_producer(
 ) -> None:
     """The refusal is injected, because a correct client never exceeds its credit."""
     node.control("end_producer", reason="ProtocolViolated")
-    until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
+    eventually(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
         quick.send(rows(1), timeout=TIMEOUT_S)
     assert caught.value.reason is ReopenReason.PROTOCOL_VIOLATED
@@ -589,7 +581,7 @@ def test_suspension_queues_new_batches(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
     suspend(node)
-    until(lambda: quick.admission is Admission.SUSPENDED, session)
+    eventually(lambda: quick.admission is Admission.SUSPENDED)
     queued = [quick.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
     session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     assert count_requests(node, "SubmitBatchRequest") == 0
@@ -643,7 +635,7 @@ def test_disconnect_makes_queued_batches_not_admitted(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
     suspend(node)
-    until(lambda: quick.admission is Admission.SUSPENDED, session)
+    eventually(lambda: quick.admission is Admission.SUSPENDED)
     queued = quick.submit(rows(1), timeout=TIMEOUT_S)
     node.control("cut")
     outcome = queued.result(timeout=TIMEOUT_S, check=False)
@@ -680,7 +672,7 @@ def test_changed_contract_requires_reopen(
     node.control("describe_otherwise", kind="OpenIngestorRequest", change=change)
     node.control("cut")
     wait(node, sessions_ended=1)
-    until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
+    eventually(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
         quick.send(rows(1), timeout=TIMEOUT_S)
     assert caught.value.reason is reason
@@ -716,7 +708,7 @@ def test_permanent_restoration_refusal_requires_reopen(
     override_reply(node, "OpenIngestorRequest", name)
     node.control("cut")
     wait(node, sessions_ended=1)
-    until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
+    eventually(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
         quick.send(rows(1), timeout=TIMEOUT_S)
     assert (caught.value.reason, caught.value.refusal) == (reason, refusal)
@@ -770,7 +762,7 @@ def test_graph_change_ends_producer(
     submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     execute(node, *statements)
-    until(lambda: gated.state is EndpointState.REOPEN_REQUIRED, session)
+    eventually(lambda: gated.state is EndpointState.REOPEN_REQUIRED)
     outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert outcome.uncertainty is SubmissionUncertainty.INTERRUPTED
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
