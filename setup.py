@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from setuptools import Extension, setup
@@ -79,15 +80,18 @@ class BuildExtension(build_ext):
             files = list(Path(PREBUILT).iterdir())
         else:
             cargo = require(os.environ.get("CARGO", "cargo"), "Rust")
-            self.compile_extension(ext)
-            files = build_core(cargo)
+            self.prepare_compiler()
+            with ThreadPoolExecutor() as pool:  # The extension's one C file can use only one core.
+                extension = pool.submit(self.compile_extension, ext)
+                files = build_core(cargo)
+            extension.result()
         destination = ROOT / "nervix_ffi" if self.editable_mode else package
         for file in files:
             # Overwriting in place would crash a process that has the old file mapped.
             temporary = shutil.copy2(file, destination / f".{file.name}.new")
             os.replace(temporary, destination / file.name)
 
-    def compile_extension(self, ext: Extension) -> None:
+    def prepare_compiler(self) -> None:
         # setuptools itself reports a missing MSVC in one line.
         if self.compiler.compiler_type == "unix":
             require(self.compiler.compiler_so[0], "a C compiler")
@@ -97,6 +101,8 @@ class BuildExtension(build_ext):
                 for flag in self.compiler.linker_so
                 if not flag.startswith(("-Wl,-rpath", "-Wl,-R"))
             ]
+
+    def compile_extension(self, ext: Extension) -> None:
         source = Path(self.build_temp) / "_ffi.c"
         source.parent.mkdir(parents=True, exist_ok=True)
         build_ffi.make_builder().emit_c_code(str(source))
