@@ -218,13 +218,14 @@ class Session(Uncopyable):
 
         They include the password, and what came from a URL or the environment, so they also work in
         another process. ``server`` is a list of addresses, and ``domain`` is the initial one.
+        Absent settings are empty strings, which hide that process's variables.
         """
         settings = self._settings
         return {
             "server": list(settings.servers),
-            "domain": settings.domain,
-            "username": settings.username,
-            "password": settings.password,
+            "domain": settings.domain or "",
+            "username": settings.username or "",
+            "password": settings.password or "",
             "ca_file": settings.ca_file or "",
             **settings.timeouts,
         }

@@ -201,7 +201,7 @@ class LoopbackNode:
         head = outline.head
         try:
             if head.verb == "upload":
-                with self.connect(domain=domain) as session:
+                with self.connect(domain=domain or "") as session:
                     session.execute(statement.text)
             else:
                 # Unlike a session, the control endpoint leaves the node's counters at zero.

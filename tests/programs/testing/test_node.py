@@ -231,6 +231,14 @@ def test_connect_ignores_variables(monkeypatch: pytest.MonkeyPatch, name: str) -
         assert repr(session) == f"<Session {node.uri} domain=None>"
 
 
+@pytest.mark.parametrize("name", ["DOMAIN", "USERNAME", "PASSWORD", "CA_FILE"])
+def test_connect_options_hide_variables(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    with LoopbackNode() as node, node.connect() as session:
+        monkeypatch.setenv(f"NERVIX_{name}", "other")
+        with nervix_ffi.connect(**session.connect_options()) as copy:
+            assert repr(copy) == repr(session)
+
+
 def test_control_error_has_status(node: LoopbackNode) -> None:
     with pytest.raises(LoopbackError, match="no_such_action") as caught:
         node.control("no_such_action")
