@@ -208,19 +208,20 @@ class Simulation:
             self.changed.notify_all()
 
     def _wait(self, ready: Callable[[], bool], timeout: float) -> bool:
-        """Wait for a condition and return its value. Raises on Ctrl-C or a thread's error."""
+        """Return whether a condition held in time. Raises on Ctrl-C or a thread's error."""
         deadline = time.monotonic() + timeout
         with self.changed:
-            while not (self.thread_error or self.cancel.triggered or ready()):
+            while True:
+                if self.thread_error is not None:
+                    raise self.thread_error
+                if self.cancel.triggered:
+                    raise nervix_ffi.CancelledError("interrupted")
+                if ready():  # Asked only once: the library's clock changes without this lock.
+                    return True
                 if (remaining := deadline - time.monotonic()) <= 0:
-                    break
+                    return False
                 # On Windows, Ctrl-C does not interrupt a wait for a lock.
                 self.changed.wait(min(remaining, SLEEP_SLICE_S))
-            if self.thread_error is not None:
-                raise self.thread_error
-            if self.cancel.triggered:
-                raise nervix_ffi.CancelledError("interrupted")
-            return ready()
 
     def _count(self, **numbers: int) -> None:
         """Add to the summary's counters, and wake the waiting threads."""
@@ -280,18 +281,21 @@ class Simulation:
 
     def _follow_clock(self) -> None:
         for event in self.clock:
-            match event:
-                case nervix_ffi.ClockChanged():
-                    self.clock_interrupted = False
-                    report_clock(event)
-                case nervix_ffi.ClockGap(kind=ClockEventKind.INTERRUPTED):
-                    self.clock_interrupted = True
-                    report(f"INTERRUPTED clock domain={event.domain}")
-                case nervix_ffi.ClockGap():
-                    report(f"CLOCK {format_enum(event.kind)}")
-                case nervix_ffi.ClockEnded():
-                    report("CLOCK ended")
-            self._count(ticks_observed=int(isinstance(event, nervix_ffi.ClockTick)))
+            with self.changed:
+                if self.stop_recorders.triggered:
+                    return  # The summary is the last line.
+                match event:
+                    case nervix_ffi.ClockChanged():
+                        self.clock_interrupted = False
+                        report_clock(event)
+                    case nervix_ffi.ClockGap(kind=ClockEventKind.INTERRUPTED):
+                        self.clock_interrupted = True
+                        report(f"INTERRUPTED clock domain={event.domain}")
+                    case nervix_ffi.ClockGap():
+                        report(f"CLOCK {format_enum(event.kind)}")
+                    case nervix_ffi.ClockEnded():
+                        report("CLOCK ended")
+                self._count(ticks_observed=int(isinstance(event, nervix_ffi.ClockTick)))
 
     # Consumers
 
@@ -362,7 +366,7 @@ class Simulation:
         else:
             report(f"CONSUMER left consumer={name}")
             with self.changed:
-                del self.consumers[name]
+                self.consumers.pop(name, None)  # A delayed consumer may never have opened.
                 self._count(consumers_left=1)
         if consumer is not None:
             with suppress(nervix_ffi.Error):  # A lost connection closes it too.
@@ -645,7 +649,8 @@ class Simulation:
 
         if not self._wait(available, 0):
             self._count(credit_waits=1)
-            outstanding = [batch.size for batch in self.outstanding.copy()]
+            with self.changed:
+                outstanding = [batch.size for batch in self.outstanding]
             report(
                 f"WAITING credit outstanding_batches={len(outstanding)} "
                 f"outstanding_bytes={sum(outstanding)}"
@@ -688,6 +693,10 @@ class Simulation:
 
     # Shutdown
 
+    def _missing_notices(self) -> set[tuple[str, str]]:
+        with self.changed:
+            return self.notices - self.effects.applied
+
     def _finish(self, consumers: list[threading.Thread], timeout: float) -> int:
         """Await outcomes and notices, print the summary, and return the exit status."""
         signal.signal(signal.SIGINT, signal.default_int_handler)  # Ctrl-C ends the program now.
@@ -695,12 +704,10 @@ class Simulation:
         deadline = time.monotonic() + timeout
         self._wait(lambda: not self.outstanding, timeout)
         outstanding = len(self.outstanding)
-        missing = self.notices - self.effects.applied
-        if missing:
+        if missing := self._missing_notices():
             report(f"WAITING notices outstanding={len(missing)}")
-            self._wait(lambda: self.notices <= self.effects.applied, deadline - time.monotonic())
-            missing = self.notices - self.effects.applied
-        if missing:
+            self._wait(lambda: not self._missing_notices(), deadline - time.monotonic())
+        if missing := self._missing_notices():
             report(f"NOTICES missing={len(missing)}")
         if self.counts["generations"]:
             with suppress(nervix_ffi.Error):
@@ -709,7 +716,7 @@ class Simulation:
         deadline = time.monotonic() + TIMEOUT_S
         for thread in consumers:
             thread.join(deadline - time.monotonic())
-        self.stop_recorders.trigger()
+        self._cancel(self.stop_recorders)
         for batches, thread in self.in_flight.items():
             thread.join(TIMEOUT_S)
             batches.close(0)  # The rest is reported as outstanding, and a replay resubmits it.

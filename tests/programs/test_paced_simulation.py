@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
@@ -13,17 +14,21 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nervix_ffi import ClockTick
 from nervix_ffi.paced_simulation import _records
 from nervix_ffi.paced_simulation.__main__ import GRAPH, build_parser, choose_files
 from nervix_ffi.paced_simulation._records import SetupError
 from nervix_ffi.paced_simulation._report import INGESTOR_KEYS, format_description
+from nervix_ffi.paced_simulation._simulation import Interval, Simulation
 from nervix_ffi.testing import LoopbackNode
+from tests.support import TIMEOUT_S
 from tests.support.endpoints import override_reply
 
 DOMAIN = "paced_simulation"
@@ -540,6 +545,40 @@ def test_briefly_uninstalled_clock_is_awaited(tmp_path: Path, node: LoopbackNode
         action()
     driver.finish()
     assert driver.starting("STOPPING") == ["STOPPING reason=interrupted"]
+
+
+def test_clock_interrupted_just_after_a_read_does_not_end_the_run(node: LoopbackNode) -> None:
+    class Interrupted(Simulation):
+        """Its connection is lost as soon as it has seen that the clock is available."""
+
+        reads = itertools.count()
+        clock_interrupted = property(lambda self: next(self.reads) > 0, lambda *_: None)
+
+    simulation = Interrupted(build_parser().parse_args(["--node"]))
+    with node.connect(domain=DOMAIN) as simulation.session, simulation.session.attach_clock():
+        assert simulation._await_installed(TIMEOUT_S) is not None
+
+
+def test_no_clock_event_is_reported_after_the_summary(
+    node: LoopbackNode, capsys: pytest.CaptureFixture[str]
+) -> None:
+    simulation = Simulation(build_parser().parse_args(["--node"]))
+    simulation.effects = SimpleNamespace(applied=set())
+    simulation.clock_interrupted = True  # So the clock stays attached at the end.
+    with node.connect(domain=DOMAIN) as session, session.attach_clock() as clock:
+        assert simulation._finish([], 0) == 0
+        node.control("cut")
+        simulation.clock = itertools.islice(
+            (event for event in clock if not isinstance(event, ClockTick)), 1
+        )
+        simulation._follow_clock()
+    assert capsys.readouterr().out.splitlines()[-1].startswith("SUMMARY ")
+
+
+def test_delayed_consumer_can_leave_before_it_opens(capsys: pytest.CaptureFixture[str]) -> None:
+    simulation = Simulation(build_parser().parse_args(["--node"]))
+    simulation._consume("output-1", "reading", "unused", 1e-9, Interval(seconds=0))
+    assert capsys.readouterr().out.endswith("CONSUMER left consumer=output-1\n")
 
 
 def test_clock_that_stays_uninstalled_is_status_2(tmp_path: Path, node: LoopbackNode) -> None:
