@@ -1,22 +1,12 @@
 //! Session requests, connection failures and cancellation.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-#[allow(dead_code)]
-mod server;
-
 use std::net::TcpListener;
 use std::time::Duration;
 
+use crate::server::{Behaviour, Server, ServerEvent};
 use h2::Reason;
 use nervix_client::{Cancel, Credentials, Options, Session};
 use nervix_engine::{Disposition, ErrorKind, Origin};
-use server::{Behaviour, Server, ServerEvent};
 
 fn connect(server: &Server) -> Session {
     Session::connect(&server.origin, Some("d"), None, &Options::default(), None).unwrap()

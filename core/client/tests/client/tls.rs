@@ -1,24 +1,14 @@
-//! TLS sessions. This is a separate test binary because it sets CA environment variables.
-
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-#[allow(dead_code)]
-mod server;
+//! TLS sessions. Only one test may set the CA environment variables, which are process-wide.
 
 use std::io::{PipeReader, Write};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::server::{Behaviour, Server};
 use nervix_client::{Cancel, Options, Session, Waker};
 use nervix_engine::{Disposition, Error, ErrorKind, Origin};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use server::{Behaviour, Server};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::ServerConfig;

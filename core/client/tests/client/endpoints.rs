@@ -1,18 +1,10 @@
 //! Producers, consumers and deliveries against a server.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-#[allow(dead_code)]
-mod server;
-
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::server::endpoints::ROWS;
+use crate::server::{Behaviour, Server, ServerEvent};
 use nervix_batch::{Batch, Builder};
 use nervix_client::{Cancel, Consumer, EndpointOptions, Options, Producer, Session};
 use nervix_engine::{EndpointState, ErrorKind, OpenRefusal, Settlement, SubmissionResult};
@@ -20,8 +12,6 @@ use nervix_wire::types::{
     ClientRequest, FieldType, FieldTypeShape, ProducerAdmission, RowField, RowSchema,
     ScalarFieldType, ScalarType,
 };
-use server::endpoints::ROWS;
-use server::{Behaviour, Server, ServerEvent};
 
 fn fields() -> Vec<RowField> {
     let shape = FieldTypeShape::ScalarFieldType(ScalarFieldType {
