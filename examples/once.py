@@ -17,8 +17,8 @@ with nervix_ffi.connect(domain="shop") as session:
         try:
             print(command.run(timeout=10).disposition)
             break
-        except nervix_ffi.ReferenceExpired:  # No retry can recover the outcome.
-            raise
+        except (nervix_ffi.ReferenceExpired, nervix_ffi.MalformedRequest):
+            raise  # No retry can recover the outcome.
         except RETRYABLE as error:  # The next run() recovers the outcome.
             print(error)
             time.sleep(1)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._util.text import describe_partial, printable_text
 from nervix_ffi.enums import EndReason, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
-    from nervix_ffi import Execution, Submission, aio
+    from nervix_ffi import Submission, aio
     from nervix_ffi._load.result import LoadResult
     from nervix_ffi._results.outcome import Outcome, TransactionStatus
     from nervix_ffi._results.submission import SubmissionOutcome
@@ -32,7 +32,8 @@ class Error(Exception):
     """
 
     hint: str | None = None
-    execution: Execution | aio.Execution | None = None
+    # No static type fits both APIs: run() returns an outcome in one, and a coroutine in the other.
+    execution: Any = None
     reference: str | None = None
     submission: Submission | aio.Submission | None = None
     refusal: OpenRefusal | int | None = None
@@ -56,7 +57,7 @@ class Error(Exception):
 
 
 class InvalidArgumentError(Error, ValueError):
-    """An argument is invalid. Nothing was sent."""
+    """An argument is invalid, or names a file that cannot be used. The request had no effect."""
 
 
 class DataError(InvalidArgumentError):
@@ -113,7 +114,7 @@ class ConnectError(Error, ConnectionError):
 
 
 class TransportError(Error):
-    """The connection was lost. The next call reconnects."""
+    """The connection was lost, or a backup's download failed. The next call reconnects."""
 
 
 class UncertainError(Error):
@@ -135,8 +136,16 @@ class ReferenceExpired(UncertainError):
     """
 
 
+class MalformedRequest(UncertainError):
+    """The server found a request malformed, oversized or invalid (Client manual, T-6 and C-8).
+
+    The command may have run, but sending it again can fail in the same way, and end the connection
+    for all other calls too. Do not rerun the execution automatically; check for its effects.
+    """
+
+
 class RejectedError(Error):
-    """The server refused the request, and this attempt had no effect.
+    """The server refused the request, which had no effect. Fix the cause before you repeat it.
 
     If the request was to open a producer or consumer, ``refusal`` is the reason.
     """

@@ -23,6 +23,7 @@ from nervix_ffi.errors import (
     EventOverflowError,
     InterruptedReadError,
     InvalidArgumentError,
+    MalformedRequest,
     ProtocolError,
     RejectedError,
     ReopenRequiredError,
@@ -183,7 +184,10 @@ def read_error(error: CData, lib: Lib = lib) -> Error:
     refusal = call_with_outputs(lib.nx_error_open_refusal, error, out="nx_open_refusal")
     if refusal is not None and refusal[0] in _NO_CREDIT:
         message += "; pass a smaller credit_bytes to every producer and consumer, or close some"
-    exception = ERROR_CLASSES.get(lib.nx_error_kind_of(error), Error)(one_line(message))
+    kind = ERROR_CLASSES.get(lib.nx_error_kind_of(error), Error)
+    if has_extension("nxx_error_malformed") and lib.nxx_error_malformed(error):
+        kind = MalformedRequest
+    exception = kind(one_line(message))
     if isinstance(exception, ConnectError) and has_extension("nxx_error_unauthenticated"):
         exception.unauthenticated = lib.nxx_error_unauthenticated(error)
     if refusal is not None:

@@ -10,7 +10,10 @@ from nervix_ffi._util.callbacks import call_back, call_handler, check_callback
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch
 
-__all__ = ["call_back", "call_handler", "check_callback", "convert", "to_thread"]
+__all__ = ["INTERRUPTIONS", "call_back", "call_handler", "check_callback", "convert", "to_thread"]
+
+#: The exceptions with which Python itself interrupts a call.
+INTERRUPTIONS = KeyboardInterrupt, SystemExit
 
 
 def to_thread(function: Callable[..., Any], *arguments: object) -> Any:

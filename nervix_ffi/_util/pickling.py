@@ -1,4 +1,4 @@
-"""The errors for pickling or copying an object that stands for a native one."""
+"""Keeping the objects that stand for native ones out of pickles and copies."""
 
 from __future__ import annotations
 
@@ -23,3 +23,20 @@ class Uncopyable:
 
     def __reduce__(self) -> NoReturn:
         refuse_pickling(type(self).__name__.lower())
+
+
+class _Attributes(dict[str, object]):
+    """The ``__dict__`` of an exception, whose pickles leave the execution behind."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return dict, (self | {"execution": None},)
+
+
+def annotate(error: BaseException, execution: object, reference: str) -> bool:
+    """Set ``execution`` and ``reference`` on a foreign exception, unless it uses those names."""
+    is_annotated = isinstance(vars(error), _Attributes)
+    if not is_annotated and (hasattr(error, "execution") or hasattr(error, "reference")):
+        return False
+    attributes = _Attributes(vars(error), execution=execution, reference=reference)
+    BaseException.__setattr__(error, "__dict__", attributes)
+    return True

@@ -15,7 +15,10 @@ from nervix_ffi._data.batch import Batch
 from nervix_ffi._util.callbacks import CallbackKindError, check_finished, check_handled
 from nervix_ffi._util.callbacks import check_callback as check_kind
 
-__all__ = ["call_back", "call_handler", "check_callback", "convert", "to_thread"]
+__all__ = ["INTERRUPTIONS", "call_back", "call_handler", "check_callback", "convert", "to_thread"]
+
+#: The exceptions with which Python itself interrupts a call.
+INTERRUPTIONS = KeyboardInterrupt, SystemExit, asyncio.CancelledError
 
 #: Up to this size, converting takes about as long as handing the work to a thread.
 MAX_INLINE_ROWS = 256

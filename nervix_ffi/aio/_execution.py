@@ -16,8 +16,10 @@ from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, command_error, read_outcome
 from nervix_ffi._util.callbacks import call_back, check_callback
-from nervix_ffi._util.pickling import Uncopyable
+from nervix_ffi._util.pickling import Uncopyable, annotate
+from nervix_ffi.aio._concurrency import INTERRUPTIONS
 from nervix_ffi.aio._wait import wait
+from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -105,6 +107,7 @@ class Execution(Uncopyable):
             check_callback(progress, "progress")
             require("nxx_session_progress", "progress=")
             report = partial(self._report, progress)
+        deadline = Deadline(timeout, cancel)
         out = Owner("nx_outcome", lib.nx_outcome_free)
         if debug := logger.isEnabledFor(logging.DEBUG):
             logger.debug("command %s: %r", self.reference, redact(self.query))
@@ -112,7 +115,7 @@ class Execution(Uncopyable):
             await wait(
                 self._session,
                 lib.nx_session_execute,
-                Deadline(timeout, cancel),
+                deadline,
                 self._pointer,
                 TOKEN,
                 out.address,
@@ -127,10 +130,22 @@ class Execution(Uncopyable):
                 raise command_error(outcome, recovered=self._recovered)
             return outcome
         except BaseException as error:
-            # Ctrl-C and task cancellation must keep their types, yet the command needs recovery.
-            BaseException.__setattr__(error, "execution", self)
-            BaseException.__setattr__(error, "reference", self.reference)
+            self._attach_to(error)
             raise
+
+    def _attach_to(self, error: BaseException) -> None:
+        """Let the caller recover the command, without changing an exception that is theirs."""
+        reference = self.reference
+        if isinstance(error, Error):
+            error.execution = self
+            error.reference = reference
+        elif not (isinstance(error, INTERRUPTIONS) and annotate(error, self, reference)):
+            logger.warning(
+                "%s interrupted a command that may have run; to recover its outcome, run "
+                "prepare(query, reference=%r)",
+                type(error).__name__,
+                reference,
+            )
 
     def _read_outcome(self, pointer: CData) -> Outcome:
         outcome = read_outcome(pointer, self.query, self.line)

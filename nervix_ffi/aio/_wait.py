@@ -44,10 +44,12 @@ class _Dispatcher:
         #: They must not raise, so they only schedule the work.
         self.callbacks: dict[int, Callable[[], object]] = {}
         self.idle_calls: list[Call] = []
-        try:
-            loop.add_reader(self.waker.descriptors()[0], lambda: self._dispatch(self.waker.take()))
-        except NotImplementedError:  # The default loop on Windows cannot watch a descriptor.
-            self._start_watcher(loop)
+        if (descriptor := self.waker.descriptor()) is not None:
+            # The default loop on Windows cannot watch a descriptor.
+            with suppress(NotImplementedError, OSError):
+                loop.add_reader(descriptor, lambda: self._dispatch(self.waker.take()))
+                return
+        self._start_watcher(loop)
 
     def _dispatch(self, keys: list[int]) -> None:
         for key in keys:

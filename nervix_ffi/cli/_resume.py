@@ -22,7 +22,7 @@ from nervix_ffi._util.text import escape_controls
 from nervix_ffi.cli._common import is_uncertain
 from nervix_ffi.cli._output import print_status
 from nervix_ffi.enums import Disposition
-from nervix_ffi.errors import UncertainError
+from nervix_ffi.errors import MalformedRequest, UncertainError
 
 
 def prepare(session: Session, query: str, token: str | None) -> Execution:
@@ -55,6 +55,8 @@ def resumable(session: Session) -> Iterator[None]:
 
 def _is_final(error: BaseException) -> bool:
     """Return whether the server would answer the same repetition in the same way."""
+    if isinstance(error, MalformedRequest):
+        return True
     outcome = error.outcome if isinstance(error, UncertainError) else None
     return outcome is not None and outcome.disposition != Disposition.OUTCOME_UNKNOWN
 

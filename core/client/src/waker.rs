@@ -5,8 +5,6 @@ use std::io::{self, Read, Write};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use nervix_engine::{Error, ErrorKind};
-
 use crate::fork;
 use crate::locks::{self, lock};
 use crate::platform::{descriptor, socket_pair, Socket};
@@ -54,7 +52,6 @@ impl Sockets {
         let _ = (&self.writer).write(&[0]);
     }
 
-    /// Also discards what the host wrote.
     fn drain(&self) {
         let _ = (&self.reader).read(&mut [0; 256]);
     }
@@ -78,23 +75,15 @@ impl Waker {
         }
     }
 
-    /// Returns the descriptor to poll for readability, and one that makes it readable.
-    pub fn descriptors(&self) -> Result<(i32, i32), Error> {
-        let reason = "the waker was created before the fork: create a new one in this process";
-        let state = self.state();
-        let mut state = lock(state.ok_or_else(|| Error::new(ErrorKind::Closed, reason))?);
-        let sockets = match state.sockets.take() {
-            Some(sockets) => sockets,
-            None => Sockets::open().map_err(|error| {
-                let reason = format!("cannot create a socket to wait on: {error}");
-                Error::new(ErrorKind::Connect, reason)
-            })?,
-        };
+    /// Returns the descriptor to poll for readability. There is none after a fork, or while the
+    /// process cannot open another.
+    pub fn descriptor(&self) -> Option<i32> {
+        let mut state = lock(self.state()?);
+        let sockets = state.sockets.take().or_else(|| Sockets::open().ok())?;
         if !state.keys.is_empty() {
             sockets.make_readable();
         }
-        let sockets = state.sockets.insert(sockets);
-        Ok((descriptor(&sockets.reader), descriptor(&sockets.writer)))
+        Some(descriptor(&state.sockets.insert(sockets).reader))
     }
 
     /// Takes up to `capacity` keys, waiting up to `timeout` for the first.
@@ -195,7 +184,7 @@ mod tests {
         for key in [1, 2, 2] {
             waker.wake(key);
         }
-        waker.descriptors().unwrap();
+        waker.descriptor().unwrap();
         for key in [1, 2] {
             assert!(is_readable(&waker));
             assert_eq!(waker.take(1, Duration::ZERO), [key]);

@@ -30,6 +30,19 @@ const NAMES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
+/// Returns whether a call that ended with this status may succeed if it is repeated unchanged.
+pub(crate) fn is_temporary(code: u32) -> bool {
+    matches!(
+        name(code),
+        "OK" | "CANCELLED" | "UNKNOWN" | "DEADLINE_EXCEEDED" | "RESOURCE_EXHAUSTED" | "ABORTED"
+    )
+}
+
+fn name(code: u32) -> &'static str {
+    let name = usize::try_from(code).ok().and_then(|code| NAMES.get(code));
+    name.unwrap_or(&"UNKNOWN")
+}
+
 /// Describes the cause as a phrase that follows a server's address.
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -49,12 +62,12 @@ impl fmt::Display for Cause {
                 message,
             } => write!(f, "is unavailable: {message}"),
             Self::Status { code, message } => {
-                let name = usize::try_from(*code).ok().and_then(|code| NAMES.get(code));
-                let name = name.unwrap_or(&"UNKNOWN");
-                write!(
-                    f,
-                    "ended the call with {name} (grpc-status {code}): {message}"
-                )
+                let name = name(*code);
+                write!(f, "ended the call with {name} (grpc-status {code})")?;
+                match message.is_empty() {
+                    true => Ok(()),
+                    false => write!(f, ": {message}"),
+                }
             }
             Self::Violation(reason) => write!(
                 f,

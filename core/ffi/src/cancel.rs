@@ -28,10 +28,8 @@ export! {
         out.put_boxed(Waker::new())
     }
 
-    fn nxx_waker_descriptors(waker: &Waker, readable: Out<i32>, writable: Out<i32>) -> FfiResult {
-        let (reader, writer) = waker.descriptors()?;
-        readable.put(reader)?;
-        writable.put(writer)
+    fn nxx_waker_descriptor(waker: &Waker, out: Out<i32>) -> bool {
+        waker.descriptor().is_some_and(|descriptor| out.put(descriptor).is_ok())
     }
 
     fn nxx_waker_take(

@@ -40,6 +40,10 @@ export! {
         error.error.unauthenticated
     }
 
+    fn nxx_error_malformed(error: &ErrorObject) -> bool {
+        error.error.malformed
+    }
+
     fn nxx_error_data(error: &ErrorObject, out: Out<*mut TextObject>) -> bool {
         let Some(data) = &error.error.data else {
             return false;

@@ -196,7 +196,7 @@ def test_malformed_command_is_not_retried(
         code=code,
         message="malformed",
     )
-    with pytest.raises(nervix_ffi.UncertainError) as caught:
+    with pytest.raises(nervix_ffi.MalformedRequest, match="do not send it again") as caught:
         session.execute(CREATE, timeout=TIMEOUT_S)
     # The node ended the call without counting the frame, and received no retry.
     assert count_requests(node, "CommandRequest") == 0

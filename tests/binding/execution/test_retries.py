@@ -136,7 +136,7 @@ def test_plain_command_is_not_retried_in_transaction(
 def test_malformed_commit_is_not_retried_automatically(
     node: LoopbackNode, session: Session, code: int, arrived: bool, caught: bool
 ) -> None:
-    uncertain = pytest.raises(nervix_ffi.UncertainError, match=MAY_HAVE_EFFECT)
+    uncertain = pytest.raises(nervix_ffi.MalformedRequest, match=MAY_HAVE_EFFECT)
     with uncertain as raised, session.transaction(timeout=TIMEOUT_S) as tx:
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control(

@@ -1,13 +1,12 @@
-"""Waits end on the event that they wait for, and never poll."""
+"""Waits end on the event that they wait for. Only the main thread also wakes at intervals."""
 
 from __future__ import annotations
 
 import _thread
 import asyncio
-import itertools
 import logging
+import math
 import signal
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -82,9 +81,9 @@ class TestIdleWait:
 
     def test_does_not_poll(self, node: LoopbackNode, polls: list[bool], method: str) -> None:
         with connect(node) as session:
-            polls.clear()
+            call = partial(getattr(session, method), timeout=0.4, cancel=nervix_ffi.CancelToken())
             with pytest.raises(nervix_ffi.DeadlineError):
-                getattr(session, method)(timeout=0.4, cancel=nervix_ffi.CancelToken())
+                self.start(polls, call).result()
         assert len(polls) <= 4
 
     def test_ends_on_cancel(self, node: LoopbackNode, polls: list[bool], method: str) -> None:
@@ -213,49 +212,37 @@ def test_interrupted_log_handler_loses_no_other_record(node: LoopbackNode, on_lo
         assert messages == [notice.message for notice in session.notices()] == list("abc")
 
 
-def test_signal_handler_can_wait_during_a_wait(node: LoopbackNode) -> None:
+def test_signal_handler_can_wait_during_a_wait(node: LoopbackNode, polls: list[bool]) -> None:
     def handle(*_: object) -> None:
         publish(node, 1)
         with suppress(nervix_ffi.DeadlineError):
             session.next_event(timeout=3 * waker.SIGNAL_DELAY_S)
 
     def interrupt() -> None:
-        eventually(lambda: waker._polled)
+        eventually(lambda: polls)
         _thread.interrupt_main()  # Like Ctrl-C on Windows, this interrupts no system call.
 
     previous = signal.signal(signal.SIGINT, handle)
     try:
         with connect(node) as session, session.subscribe("readings") as readings:
+            polls.clear()
             BackgroundCall(interrupt)
             assert row_ids(readings.next()) == [1]
     finally:
         signal.signal(signal.SIGINT, previous)
-    assert signal.set_wakeup_fd(-1) == -1
+
+
+def test_main_thread_sleeps_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(signal, "set_wakeup_fd")
+    monkeypatch.delattr(waker.Waker, "descriptor")
+    waker.Waker().sleep(math.inf)
 
 
 @pytest.mark.unix
-def test_interrupted_sleep_restores_the_signal_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupt(_: object, event: str, __: object) -> None:
-        if event in ("call", "c_return") and next(countdown) == 0:
-            raise KeyboardInterrupt
-
-    monkeypatch.setattr(waker, "SIGNAL_DELAY_S", 0)
-    sleeper = waker.Waker()
-    loop_waker = waker.Waker()
-    _, descriptor = loop_waker.descriptors()
-    for point in itertools.count():
-        countdown = itertools.count(point, -1)
-        signal.set_wakeup_fd(descriptor)
-        try:
-            sys.setprofile(interrupt)
-            sleeper.sleep(0.001)
-            break
-        except KeyboardInterrupt:
-            continue
-        finally:
-            sys.setprofile(None)
-            assert signal.set_wakeup_fd(-1) == descriptor
-    assert point > 20
+@pytest.mark.parametrize("way", ["main thread", "thread", "gevent", "asyncio"])
+def test_calls_finish_without_descriptors(way: str) -> None:
+    result = run_python(program("binding/without_descriptors"), way)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_calls_reuse_their_token(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> None:

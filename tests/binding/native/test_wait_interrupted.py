@@ -212,8 +212,11 @@ def test_open(node, session, leave, way, resource):
 
 def test_execute(node, session, leave, way):
     node.control("delay")
-    result = leave(partial(session.execute, CREATE))
-    outcome = result if way == "lost connection" else result.execution.run(timeout=TIMEOUT_S)
+    execution = session.prepare(CREATE)
+    outcome = leave(execution.run)
+    if way != "lost connection":
+        assert getattr(outcome, "execution", None) is (None if way == "exception" else execution)
+        outcome = execution.run(timeout=TIMEOUT_S)
     assert outcome.completed
     assert count_executions(node, outcome.reference) == 1
 

@@ -5,7 +5,6 @@ import signal
 import threading
 
 import nervix_ffi
-from nervix_ffi._native import waker
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.support import TIMEOUT_S, eventually
 
@@ -20,7 +19,7 @@ def fork(*_):
 
 
 def interrupt():
-    eventually(lambda: waker._polled)
+    eventually(lambda: session._handle.waiters)
     os.kill(os.getpid(), signal.SIGUSR1)
 
 
@@ -31,7 +30,6 @@ with LoopbackNode(load=SHOP_GRAPH) as node, node.connect() as session:
     try:
         assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
     except nervix_ffi.ClosedError:
-        assert signal.set_wakeup_fd(-1) == -1
         nervix_ffi.connect(node.uri, timeout=TIMEOUT_S).close()
         os._exit(0)
     assert statuses == [0]

@@ -20,7 +20,7 @@ use crate::api::{
 };
 use crate::origin::Origin;
 use crate::statement::{backup_file, Route, TransactionEffect};
-use crate::status::{UNAUTHENTICATED, UNAVAILABLE};
+use crate::status::{is_temporary, INTERNAL, OUT_OF_RANGE, UNAUTHENTICATED, UNAVAILABLE};
 
 /// The request id of an upload or restore, whose RPC carries a single request.
 pub const ARCHIVE_REQUEST_ID: u64 = 1;
@@ -416,6 +416,9 @@ impl Commands {
     /// W-5).
     fn on_archive_lost(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId, cause: &Cause) {
         let reason = format!("the server {cause}");
+        let is_download = self
+            .archive(id)
+            .is_some_and(|archive| archive.backup.is_some());
         match cause {
             // A violation ends its connection, which makes it a failure in transport too (F-8, T-9).
             Cause::Violation(_)
@@ -436,12 +439,12 @@ impl Commands {
                 );
                 cx.change = Some(ConnectionChange::CredentialsRefused(cause.to_string()));
             }
+            Cause::Status {
+                code: OUT_OF_RANGE | INTERNAL,
+                ..
+            } => self.fail(cx, id, Failure::Malformed(reason)),
             // The archive of a backup is still retained, so its download can be run again.
-            Cause::Status { .. }
-                if self
-                    .archive(id)
-                    .is_some_and(|archive| archive.backup.is_some()) =>
-            {
+            Cause::Status { code, .. } if is_download && is_temporary(*code) => {
                 self.fail(cx, id, Failure::Error(ErrorKind::Transport, reason));
             }
             Cause::Status { .. } => self.fail(cx, id, Failure::Error(ErrorKind::Rejected, reason)),

@@ -58,8 +58,10 @@ pub(super) enum Failure {
     Unresolved(ErrorKind, String),
     /// The latest attempt failed, or another cannot be made.
     Error(ErrorKind, String),
-    /// The same, for a refusal that hosts receive as an outcome. The hint is appended to its message
-    /// if it is definite.
+    /// The server found the request defective, so it must not be sent again (T-6, C-8).
+    Malformed(String),
+    /// The same as `Error`, for a refusal that hosts receive as an outcome. The hint is appended to
+    /// its message if it is definite.
     Outcome(Box<Outcome>, &'static str),
 }
 
@@ -79,6 +81,7 @@ impl Failure {
             Self::Stopped(kind, reason)
             | Self::Unresolved(kind, reason)
             | Self::Error(kind, reason) => (kind, reason),
+            Self::Malformed(reason) => (ErrorKind::Rejected, reason),
             Self::Outcome(outcome, _) => (ErrorKind::Rejected, outcome.message),
         };
         (kind, single_line(&truncate_message(reason)))
@@ -115,6 +118,8 @@ pub(super) struct Execution {
     pub(super) released: bool,
     /// The server rejected the frame as malformed or oversized; do not retry automatically (T-6).
     pub(super) malformed: bool,
+    /// Why it was rejected so, if no call was waiting. The next call reports this and sends nothing.
+    pub(super) unreported_defect: Option<String>,
     /// Set if the host abandoned this BEGIN's transaction. Holds entropy for the REVERT's
     /// reference.
     pub(super) abandoned: Option<[u8; 10]>,
@@ -140,6 +145,7 @@ impl Execution {
             cause: None,
             released: false,
             malformed: false,
+            unreported_defect: None,
             abandoned: None,
         }
     }
@@ -193,7 +199,9 @@ impl Execution {
     /// here, so none is definite while an attempt may have run (E-3, D-4, W-5).
     pub(super) fn report(&self, failure: Failure) -> Result<Outcome, Error> {
         const RECOVER: &str = "execute the same execution again to learn its outcome";
+        const CHECK: &str = "do not send it again unchanged, and check for its effects";
         let reference = &self.reference;
+        let malformed = matches!(failure, Failure::Malformed(_));
         let is_definite = !self.attempts.may_have_run();
         let (kind, message) = match failure {
             failure if self.pending_backup().is_some() => describe_download_failure(failure),
@@ -216,31 +224,43 @@ impl Execution {
             Failure::Error(kind, reason) if is_definite => {
                 (kind, format!("{reason}; the command had no effect"))
             }
+            Failure::Malformed(reason) if is_definite => (
+                ErrorKind::Rejected,
+                format!("{reason}; the command had no effect"),
+            ),
             Failure::Outcome(mut outcome, hint) if is_definite => {
                 outcome.message.push_str(hint);
                 return Ok(*outcome);
             }
             failure => {
                 let (_, reason) = failure.into_parts();
+                let advice = if malformed { CHECK } else { RECOVER };
                 let message = format!(
                     "the outcome of command {reference} is unknown; it may have happened: \
-                     {reason}; {RECOVER}"
+                     {reason}; {advice}"
                 );
                 (ErrorKind::Uncertain, message)
             }
         };
-        Err(Error::new(kind, message).with_reference(reference))
+        Err(Error {
+            malformed: malformed && kind == ErrorKind::Uncertain,
+            ..Error::new(kind, message).with_reference(reference)
+        })
     }
 }
 
 /// A failed download is never presented as a failure of the backup itself (A-5).
 fn describe_download_failure(failure: Failure) -> (ErrorKind, String) {
     const FETCH: &str = "execute the same execution again to fetch it";
-    let is_stopped = matches!(failure, Failure::Stopped(..));
+    // Refused credentials are final too.
+    let keeps_kind = matches!(
+        failure,
+        Failure::Stopped(..) | Failure::Error(ErrorKind::Connect, _)
+    );
     let (kind, reason) = failure.into_parts();
     let (kind, advice) = match kind {
         ErrorKind::Rejected => (kind, "make another backup"),
-        _ if is_stopped => (kind, FETCH),
+        _ if keeps_kind => (kind, FETCH),
         _ => (ErrorKind::Transport, FETCH),
     };
     let message =

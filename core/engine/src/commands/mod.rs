@@ -191,12 +191,16 @@ impl Commands {
 
     /// Queues a call that runs a command or recovers its outcome.
     pub(crate) fn execute(&mut self, cx: &mut CommandContext<'_>, call: CallId, id: ExecutionId) {
-        if !self.executions.contains_key(&id) {
+        let Some(execution) = self.executions.get_mut(&id) else {
             return cx.session.finish(call, Err(unknown_execution()));
-        }
+        };
+        let defect = execution.unreported_defect.take();
         self.abandoned_opens.remove(&id);
         self.discard_stale_outcome(cx, id);
         self.queue.push_back(self.new_run(cx, call, id));
+        if let Some(reason) = defect {
+            self.fail(cx, id, Failure::Malformed(reason));
+        }
     }
 
     fn new_run(&self, cx: &CommandContext<'_>, call: CallId, id: ExecutionId) -> Run {

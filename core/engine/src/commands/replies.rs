@@ -116,6 +116,9 @@ impl Commands {
                 if let Some(execution) = self.executions.get_mut(&id) {
                     execution.cause = Some((loss.kind, loss.reason.to_owned()));
                     execution.malformed = loss.malformed;
+                    if loss.malformed && !self.queue.contains_execution(id) {
+                        execution.unreported_defect = Some(loss.reason.to_owned());
+                    }
                     // Only a command's effect outlives its exchange.
                     if execution.effect().is_none() {
                         execution.attempts.refuse();
@@ -123,8 +126,7 @@ impl Commands {
                 }
                 if loss.malformed {
                     self.on_end_malformed(id);
-                    let failure = Failure::Error(ErrorKind::Transport, loss.reason.to_owned());
-                    self.fail(cx, id, failure);
+                    self.fail(cx, id, Failure::Malformed(loss.reason.to_owned()));
                 }
             }
         }
@@ -327,7 +329,11 @@ impl Commands {
         if !execution.attempts.may_have_run() {
             self.on_end_resolved(id);
         }
-        self.fail(cx, id, Failure::Error(ErrorKind::Rejected, reason));
+        let failure = match is_too_large(rejected) {
+            true => Failure::Error(ErrorKind::Rejected, reason),
+            false => Failure::Malformed(reason),
+        };
+        self.fail(cx, id, failure);
     }
 
     fn on_cancelled(

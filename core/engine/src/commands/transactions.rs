@@ -289,11 +289,7 @@ impl Commands {
         }
         if malformed {
             let reason = "the server found it malformed or oversized";
-            self.fail(
-                cx,
-                id,
-                Failure::Error(ErrorKind::Transport, reason.to_owned()),
-            );
+            self.fail(cx, id, Failure::Malformed(reason.to_owned()));
         }
         true
     }

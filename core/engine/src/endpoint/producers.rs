@@ -511,8 +511,8 @@ impl Endpoints {
             let timeout = Duration::from_nanos(contract.ack_timeout_nanos);
             cx.log.warn(format!(
                 "producer {}.{}: a batch has been pending for longer than the ingestor's ACK \
-                 TIMEOUT of {timeout:?}. Check that every attached emitter downstream has a \
-                 consumer that acknowledges its batches",
+                 TIMEOUT of {timeout:?}. The likely cause is an unread emitter downstream, attached \
+                 or DETACHED: check that each has a consumer that acknowledges its batches",
                 request.domain, request.endpoint
             ));
         }

@@ -417,6 +417,24 @@ fn refused_download_reports_completed_backup() {
     }
 }
 
+// rule, T-5, T-6
+#[test]
+fn final_download_status_is_no_transport_error() {
+    for code in (0..=16).filter(|code| *code != UNAVAILABLE) {
+        let kind = match code {
+            0 | 1 | 2 | 4 | 8 | 10 => ErrorKind::Transport,
+            16 => ErrorKind::Connect,
+            _ => ErrorKind::Rejected,
+        };
+        let (mut harness, conn) = Harness::connected();
+        let (call, ..) = harness.backed_up(conn);
+        let (step, _) = harness.expect_step();
+        harness.ends(step, ended_with(code, false));
+        let error = harness.fails(call, kind);
+        assert!(error.message.contains("the backup completed"), "{error}");
+    }
+}
+
 // rule
 #[test]
 fn rerun_backup_only_downloads() {
@@ -558,6 +576,7 @@ fn status_is_reported_at_once() {
                 harness.ends(step, ended_with(code, fully_sent));
                 let error = harness.fails(call, kind);
                 assert!(error.message.contains(name), "{error}");
+                assert_eq!(error.malformed, fully_sent && code == 13);
                 harness.advance(RETRY_TIMEOUT);
                 assert!(harness.steps.is_empty());
             }

@@ -202,6 +202,8 @@ fn malformed_requests_are_not_resent() {
         harness.close(conn, status(code));
         let error = harness.fails(call, ErrorKind::Uncertain);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
+        assert!(error.malformed);
+        assert!(!error.message.contains("execution again"), "{error}");
         harness.fails(suggest, ErrorKind::Transport);
         // Queued commands continue.
         let conn = harness.reconnected();
@@ -221,6 +223,19 @@ fn malformed_requests_are_not_resent() {
         harness.reply(conn, id, completed(&reference));
         harness.outcome(retry);
     }
+}
+
+// rule: T-6
+#[test]
+fn malformed_request_is_reported_to_the_next_call() {
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.execute(CREATE);
+    harness.expect_command(conn);
+    harness.stop(call, nervix_engine::Stop::Deadline);
+    harness.fails(call, ErrorKind::Deadline);
+    harness.close(conn, status(13));
+    let retry = harness.call(Call::Execute(execution));
+    assert!(harness.fails(retry, ErrorKind::Uncertain).malformed);
 }
 
 // rule: T-6, S-7, K-5
@@ -257,7 +272,7 @@ fn malformed_attach_is_not_resent() {
         let (call, _, reference) = harness.execute("ATTACH DOMAIN CLOCK;");
         harness.expect_clock_attach(conn);
         harness.close(conn, status(code));
-        let error = harness.fails(call, ErrorKind::Transport);
+        let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
         // Nothing is open that a session would be needed for.
         harness.advance(SEC);

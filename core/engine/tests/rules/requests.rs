@@ -289,6 +289,21 @@ fn invalid_request_is_not_retried() {
     }
 }
 
+// rule: C-8, E-3
+#[test]
+fn invalid_retry_is_uncertain_and_malformed() {
+    for rejection in DEFECTS {
+        let (mut harness, conn) = Harness::connected();
+        let (call, ..) = harness.execute("CREATE SCHEMA a (b I64);");
+        harness.expect_command(conn);
+        harness.lose(conn);
+        let conn = harness.reconnected();
+        let (id, _) = harness.expect_command(conn);
+        harness.reply(conn, id, rejected(rejection));
+        assert!(harness.fails(call, ErrorKind::Uncertain).malformed);
+    }
+}
+
 // rule: C-8, C-7
 #[test]
 fn truncation_preserves_advice() {
@@ -329,6 +344,7 @@ fn reply_too_large_leaves_command_uncertain() {
     harness.reply(conn, id, rejected(RequestRejection::ReplyTooLarge));
     let error = harness.fails(call, ErrorKind::Uncertain);
     assert_eq!(error.reference.as_deref(), Some(&*reference));
+    assert!(!error.malformed);
     let retry = harness.call(nervix_engine::Call::Execute(execution));
     let (id, resent_request) = harness.expect_command(conn);
     assert_eq!(resent_request, command);

@@ -1008,6 +1008,10 @@ impl World {
                 ),
                 "never sent, yet {error:?}"
             ),
+            // Its frame may have ended the call (T-6).
+            _ if error.kind == ErrorKind::Rejected => {
+                assert!(error.message.contains("INTERNAL"), "{error:?}");
+            }
             _ => assert!(
                 matches!(
                     error.kind,

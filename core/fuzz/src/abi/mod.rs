@@ -837,6 +837,7 @@ const NEVER: &[&str] = &[
     "nxx_clock_event_restoration",
     "nxx_outcome_upload_failure",
     "nxx_error_unauthenticated",
+    "nxx_error_malformed",
 ];
 
 /// Returns whether the inputs call every function successfully, and prints the counts. Timeouts are
