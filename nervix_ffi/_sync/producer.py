@@ -66,7 +66,7 @@ class Producer(Endpoint):
         super().__init__(session, domain, name, pointer, reopen=reopen)
         self._ledger = Ledger(self._handle, printable_name(f"{domain}.{name}"))
         self._writers: set[Writer] = set()
-        self._finalizer = shutdown.track(self, self._ledger)
+        self._finalizer = shutdown.exit_flush.track(self, self._ledger)
 
     def __enter__(self) -> Producer:
         return self
@@ -107,8 +107,8 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         submission = self._start(data, cast, timeout, cancel)
-        if shutdown.started:
-            shutdown.finish(self._ledger)
+        if shutdown.exit_flush.started:
+            shutdown.exit_flush.finish(self._ledger)
         return submission
 
     def send(

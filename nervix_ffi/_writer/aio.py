@@ -90,7 +90,7 @@ class Writer(Uncopyable):
         self._reporter = Reporter(name, self._pointer, producer.schema, on_failure)
         #: The receipt of a recent batch. The core checks whether that batch is still open.
         self._receipt: Receipt | None = None
-        self._finalizer = shutdown.track(self, self._reporter)
+        self._finalizer = shutdown.exit_flush.track(self, self._reporter)
 
     def __repr__(self) -> str:
         return f"<Writer of {self.producer!r} pending={self.stats().pending}>"
@@ -237,8 +237,8 @@ class Writer(Uncopyable):
         except InvalidArgumentError as error:
             raise DataError(str(error)) from None
         receipt = self._receipt = Receipt(self, native.pointer)
-        if shutdown.started and not overfill:
-            shutdown.finish(reporter)
+        if shutdown.exit_flush.started and not overfill:
+            shutdown.exit_flush.finish(reporter)
         return receipt
 
     async def _wait(

@@ -69,7 +69,7 @@ class Reporter(blocking.Reporter):
         return self._context.copy()
 
     def _deliver_next(self) -> None:
-        if not self._is_busy() and (_has_running_loop() or shutdown.started):
+        if not self._is_busy() and (_has_running_loop() or shutdown.exit_flush.started):
             super()._deliver_next()
 
     def _finish(self, delivery: FailureReport, result: object) -> None:

@@ -123,7 +123,9 @@ class Reporter:
         stats = self.stats()
         if stats.pending or lib.nxx_writer_untaken(self._pointer):
             lib.nxx_writer_abort(self._pointer)  # A callback must not leave more rows.
-        if shutdown.started:  # At any other time this is a finalizer, which runs no callbacks.
+        if (
+            shutdown.exit_flush.started
+        ):  # At any other time this is a finalizer, which runs no callbacks.
             self.deliver()
         if lib.nxx_writer_unreported(self._pointer):
             lib.nxx_writer_abort(self._pointer)  # A log handler must not leave more rows.

@@ -55,7 +55,7 @@ class InFlight(Uncopyable, Generic[Tag]):
         #: A key that was copied to ``_finished``, so that the core can forget it.
         self._copied = 0
         self._closed = False
-        self._finalizer = shutdown.track(self, self._group)
+        self._finalizer = shutdown.exit_flush.track(self, self._group)
 
     def __len__(self) -> int:
         return len(self._group.submissions)
@@ -110,8 +110,8 @@ class InFlight(Uncopyable, Generic[Tag]):
                 self._group.submissions.pop(key, None)
                 self._tags.pop(key, None)
             raise
-        if shutdown.started:
-            shutdown.finish(self._group)
+        if shutdown.exit_flush.started:
+            shutdown.exit_flush.finish(self._group)
 
     async def next(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None

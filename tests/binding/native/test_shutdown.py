@@ -17,7 +17,9 @@ from tests.support.programs import program, run_python
 
 node = node_with(GRAPH)
 
-UNIX_WAYS = [pytest.param(way, marks=pytest.mark.unix) for way in ("fork", "forkserver")]
+UNIX_WAYS = [
+    pytest.param(way, marks=pytest.mark.unix) for way in ("fork", "forkserver", "task runner")
+]
 
 
 @pytest.mark.rule("B-14")
@@ -97,24 +99,24 @@ class Stuck:
 @pytest.mark.parametrize("error", [nervix_ffi.DeadlineError, KeyboardInterrupt])
 def test_time_limit_is_shared(monkeypatch: pytest.MonkeyPatch, error: type[BaseException]) -> None:
     monkeypatch.setattr(shutdown, "EXIT_FLUSH_TIMEOUT_S", 1000)
-    monkeypatch.setattr(shutdown, "_waited_s", 0)
+    exit_flush = shutdown.ExitFlush()
     first, second, late = Stuck(error), Stuck(), Stuck()
     with suppress(KeyboardInterrupt):
-        shutdown.finish(first, second)
-    shutdown.finish(late)
+        exit_flush.finish(first, second)
+    exit_flush.finish(late)
     assert [bool(state.given_s) for state in (first, second, late)] == [True, False, False]
     assert first.events == second.events == late.events == ["start", "report"]
 
 
 def test_time_limit_covers_what_a_callback_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutdown, "EXIT_FLUSH_TIMEOUT_S", 1000)
-    monkeypatch.setattr(shutdown, "_waited_s", 0)
+    exit_flush = shutdown.ExitFlush()
     written = Stuck()
 
     class Calling(Stuck):
         def wait(self, deadline: Deadline) -> None:
             deadline.expires_at = 0
-            shutdown.finish(written)
+            exit_flush.finish(written)
 
-    shutdown.finish(Calling())
+    exit_flush.finish(Calling())
     assert written.given_s == 0

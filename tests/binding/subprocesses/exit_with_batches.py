@@ -3,6 +3,7 @@
 import atexit
 import logging
 import multiprocessing
+import os
 import sys
 
 uri, way = sys.argv[1:]
@@ -28,3 +29,10 @@ if __name__ == "__main__":
         child.join()
     elif way == "return":
         submit()
+    elif way == "task runner":
+        if os.fork() == 0:
+            atexit._clear()
+            submit()
+            atexit._run_exitfuncs()
+            os._exit(0)
+        os.wait()
