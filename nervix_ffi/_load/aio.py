@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from nervix_ffi._load.aio_reader import BatchReader
 from nervix_ffi._load.batches import collect_errors, count_rows, is_single_pass, iter_batches
 from nervix_ffi._load.options import ReadOptions
-from nervix_ffi._load.result import LoadRecord, LoadResult, Resend, unstarted_result
+from nervix_ffi._load.result import LoadRecord, LoadResult, Resend, attach_result, unstarted_result
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.log import logger
@@ -50,7 +50,7 @@ async def load(
         reader = _open_source(producer, source, record, cast, options)
     except BaseException as error:
         # Without the earlier outcomes, a retry from this error would send their rows again.
-        _attach(error, unstarted_result(skip, resume))
+        attach_result(error, unstarted_result(skip, resume))
         raise
     has_new_failures = False
 
@@ -154,14 +154,9 @@ async def _interrupt_load(
     finally:
         result = record.result(reader.position, interrupted=True)
         while raised:
-            _attach(raised.pop(), result)
+            attach_result(raised.pop(), result)
         if result.ranges:
             logger.warning("%r: the load was interrupted: %s", producer, result)
-
-
-def _attach(error: BaseException, result: LoadResult) -> None:
-    # Bypasses __setattr__, because the source may raise a frozen dataclass.
-    BaseException.__setattr__(error, "load_result", result)
 
 
 def _open_source(

@@ -13,7 +13,7 @@ from nervix_ffi._data.models import RowLike
 from nervix_ffi._load.source import SourceRecord
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, status_of
 from nervix_ffi.enums import SubmissionResult
-from nervix_ffi.errors import InvalidArgumentError
+from nervix_ffi.errors import Error, InvalidArgumentError
 
 #: One item of an iterable source: a row or a table.
 LoadItem: TypeAlias = RowLike | ArrowArrayExporter | ArrowStreamExporter
@@ -110,6 +110,8 @@ class LoadResult:
         self.interrupted = interrupted
         self._ranges = _merge(ranges)
         self._source: SourceRecord | None = None
+        #: The IDs of the exceptions on which ``attach_result`` has set it.
+        self._error_ids: set[int] = set()
 
     @property
     def ranges(self) -> list[RowRange]:
@@ -211,18 +213,22 @@ class LoadRecord:
         self.source = SourceRecord(resume._source)
         #: Ranges of the resumed load that this one is to send again.
         self._resending: list[RowRange] = []
-        self._kept: list[RowRange] = []
+        #: Its other ranges, by their first row.
+        self._kept: dict[int, RowRange] = {}
         for rows in resume.ranges:
-            again = rows._status in ("not_admitted", *resend)
-            (self._resending if again else self._kept).append(rows)
+            if rows._status in ("not_admitted", *resend):
+                self._resending.append(rows)
+            elif rows.count:
+                self._kept[rows.first] = rows
         #: The batches of this load, by their first row.
         self._sent: dict[int, RowRange] = {}
         self._merge_at = _MIN_MERGE
-        prefix = RowRange(0, resume.skipped, None)
+        left_out = RowRange(0, resume.skipped, None), *self._kept.values()
         #: The rows that the load must not send (P-5).
-        self.skip = [range(rows.first, rows.stop) for rows in (prefix, *self._kept) if rows.count]
-        #: The rows that were skipped or have an outcome.
-        self.done = sum(map(len, self.skip))
+        self.skip = [range(rows.first, rows.stop) for rows in left_out if rows.count]
+        #: The number of leading rows that were skipped or completed.
+        self.done = resume.skipped
+        self._advance()
 
     def add(self, rows: range) -> None:
         """Record a batch that is about to be submitted."""
@@ -236,7 +242,7 @@ class LoadRecord:
         """Record the outcomes of batches."""
         for rows, outcome in finished:
             self._sent[rows.start] = RowRange(rows.start, len(rows), outcome)
-            self.done += len(rows)
+        self._advance()
         if len(self._sent) >= self._merge_at:  # Bounds the memory of an endless source.
             self._sent = {rows.first: rows for rows in _merge(self._sent.values())}
             self._merge_at = _MIN_MERGE + 2 * len(self._sent)
@@ -244,7 +250,8 @@ class LoadRecord:
     def check_end(self) -> None:
         """Refuse a source that has ended before the rows that were to be skipped or resent."""
         self.source.check_end()
-        expected = max([self._skipped, *(rows.stop for rows in (*self._kept, *self._resending))])
+        resumed = *self._kept.values(), *self._resending
+        expected = max([self._skipped, *(rows.stop for rows in resumed)])
         if self.source.rows < expected:
             raise InvalidArgumentError(
                 f"the source has only {self.source.rows} rows, but the load resumes one with "
@@ -258,7 +265,7 @@ class LoadRecord:
 
     def result(self, position: int, *, interrupted: bool = False) -> LoadResult:
         """Account for every row before ``position``, and for all rows of the resumed load."""
-        ranges = [*self._kept, *chain.from_iterable(map(self._split, self._sent.values()))]
+        ranges = [*self._kept.values(), *chain.from_iterable(map(self._split, self._sent.values()))]
         # Rows that were to be resent, or were read, but were never submitted.
         for candidates in (self._resending, [RowRange(0, position, _NOT_SENT)]):
             covered = _merge(ranges)
@@ -271,6 +278,12 @@ class LoadRecord:
         result = LoadResult(ranges, self._skipped, interrupted)
         result._source = self.source
         return result
+
+    def _advance(self) -> None:
+        while rows := self._sent.get(self.done) or self._kept.get(self.done):
+            if rows._status != "completed":
+                return
+            self.done = rows.stop
 
     def _split(self, rows: RowRange) -> list[RowRange]:
         """Return a batch's rows. A refused resend leaves failed and unknown rows as they were."""
@@ -295,6 +308,17 @@ def unstarted_result(skip: int, resume: LoadResult | None) -> LoadResult:
     result = LoadResult(resume.ranges, resume.skipped, interrupted=True)
     result._source = resume._source
     return result
+
+
+def attach_result(error: BaseException, result: LoadResult) -> None:
+    """Set ``error.load_result``, unless the exception is the user's and has its own."""
+    if not isinstance(error, Error) and hasattr(error, "load_result"):
+        earlier = error.load_result
+        if not isinstance(earlier, LoadResult) or id(error) not in earlier._error_ids:
+            return
+    result._error_ids.add(id(error))
+    # Bypasses __setattr__, because the source may raise a frozen dataclass.
+    BaseException.__setattr__(error, "load_result", result)
 
 
 def _check_resume(skip: int, resume: LoadResult | None, resend: Resend) -> LoadResult:

@@ -227,8 +227,9 @@ class Producer(Endpoint):
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert columns of other types, if no value changes.
             check: If false, return the result instead of raising BatchFailed.
-            progress: Called as ``progress(done, total)`` with the rows that were skipped or have
-                an outcome. ``total`` is None if the source must be read to count its rows.
+            progress: Called as ``progress(done, total)`` when batches finish. ``done`` counts the
+                leading rows that were skipped or completed, so ``skip=done`` loses no row.
+                ``total`` is None if the source must be read to count its rows.
             timeout: Seconds for the whole load. None waits forever.
             cancel: A token that ends the load.
             **options: How to read the source; see ``ReadOptions``.

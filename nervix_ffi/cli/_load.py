@@ -27,8 +27,10 @@ class _Speed(ProgressColumn):
     max_refresh = 0.5
 
     def render(self, task: Task) -> Text:
-        if time.monotonic() - task.fields["moved"] > STALL_TIMEOUT_S:
+        if time.monotonic() - task.fields["reported"] > STALL_TIMEOUT_S:
             return Text("no progress: are the emitters read?", style="yellow")
+        if task.fields["reported"] - task.fields["moved"] > STALL_TIMEOUT_S:
+            return Text("sending continues after a batch that is not completed", style="yellow")
         elapsed = task.elapsed or 0
         return Text(f"{task.completed / elapsed:,.0f} rows/s" if elapsed > 1 else "")
 
@@ -41,10 +43,16 @@ def _progress_bar(name: str) -> Iterator[Callable[[int, int | None], None] | Non
     label = TextColumn("{task.description}", markup=False)
     columns = label, BarColumn(), TextColumn("{task.completed:,.0f} rows"), _Speed()
     with Progress(*columns, console=err, transient=True) as bar:
-        task = bar.add_task(printable(name), total=None, moved=time.monotonic())
-        yield lambda done, total: bar.update(
-            task, completed=done, total=total, moved=time.monotonic()
-        )
+        started = time.monotonic()
+        task = bar.add_task(printable(name), total=None, reported=started, moved=started)
+
+        def update(done: int, total: int | None) -> None:
+            now = time.monotonic()
+            if done > bar.tasks[0].completed:
+                bar.update(task, moved=now)
+            bar.update(task, completed=done, total=total, reported=now)
+
+        yield update
 
 
 @click.command()

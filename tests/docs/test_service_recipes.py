@@ -72,6 +72,28 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
         assert (worker.stdout.read(), worker.wait(TIMEOUT_S)) == ("", 0)
 
 
+def test_killed_load_resumes_without_losing_a_row(node: LoopbackNode, tmp_path: Path) -> None:
+    execute(node, "DROP EMITTER ledger;", domain="shop")
+    source = tmp_path / "sales.csv"
+    source.write_text("item,cents\n" + "".join(f"lamp,{cents}\n" for cents in range(60_000)))
+    checkpoint = tmp_path / "sales.csv.done"
+    override_reply(node, SUBMIT, "Draining", nth=2)
+    node.control("delay", kind=SUBMIT, nth=3)
+    with node.connect(domain="shop") as session, session.subscribe("sales") as sales:
+        with run_service(node, "checkpoint.py", str(source)):
+            wait(node, held=1)
+            eventually(lambda: checkpoint.exists() and int(checkpoint.read_text()))
+        node.control("clear")
+        arrived = {row["cents"] for row in sales.rows(idle_timeout=0.5)}
+        assert max(arrived) >= len(arrived), "a later batch has passed the failed one"
+        with run_service(node, "checkpoint.py", str(source)) as second:
+            rows = sales.rows(idle_timeout=TIMEOUT_S)
+            while len(arrived) < 60_000:
+                arrived.add(next(rows)["cents"])
+            assert second.wait(TIMEOUT_S) == 0
+    assert checkpoint.read_text() == "60000"
+
+
 def test_web_handler_survives_faults(node: LoopbackNode) -> None:
     def post(cents: int) -> int:
         body = json.dumps({"item": "lamp", "cents": cents}).encode()

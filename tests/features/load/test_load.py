@@ -99,7 +99,7 @@ def test_failed_and_unknown_rows_are_reported_not_resent(node: LoopbackNode) -> 
         )
     ((part,), failed) = loaded.unknown_ranges, loaded.failed_ranges
     assert (part.first, part.count, failed, loaded.rows) == (0, 16_384, [], 40_000 - 16_384)
-    assert done == [16_384, 32_768, 40_000]
+    assert done == [0, 0, 0]
     assert re.search(r"\b0\b.*16383.*OUTCOME_UNKNOWN INTERRUPTED", str(loaded))
     assert count_forbidden_resends(node) == 0
 

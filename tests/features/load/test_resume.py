@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pickle
+from contextlib import suppress
 
 import pyarrow as pa
 import pytest
 
 import nervix_ffi
+from nervix_ffi._load.result import LoadRecord
 from tests.support import DOMAIN, TIMEOUT_S, connect, count_requests, node_with
 from tests.support.endpoints import (
     GRAPH,
@@ -131,3 +133,55 @@ def test_long_load_logs_failures_before_it_ends(node, caplog, monkeypatch, each_
     ):
         override_reply(node, "SubmitBatchRequest", "Draining")
         assert producer.load(adapt(source(), each_api), ordered=True, check=False).rows == 2
+
+
+@pytest.mark.parametrize("outcome", ["Draining", "AckTimedOut", "Interrupted"])
+def test_progress_stops_at_a_batch_that_is_not_completed(node, outcome):
+    def load(**options):
+        done = []
+        result = quick.load(
+            TABLES, ordered=True, check=False, progress=lambda rows, _: done.append(rows), **options
+        )
+        return result, done
+
+    with connect(node) as session, session.open_producer("quick") as quick:
+        override_reply(node, SUBMIT, outcome, nth=2)
+        first, done = load(skip=2)
+        assert done == [4, 4, 4, 4]
+        assert load(resume=first, resend=["failed", "unknown"])[1] == [10]
+
+
+def test_progress_waits_for_overtaken_batches():
+    completed = nervix_ffi.SubmissionOutcome(nervix_ffi.enums.SubmissionResult.COMPLETED)
+    record = LoadRecord(0, None, ())
+    batches = [range(first, first + 1) for first in range(200)]  # Enough to be merged.
+    for batch in batches:
+        record.add(batch)
+    for index in [*range(100), *range(101, 200)]:
+        record.resolve([(batches[index], completed)])
+    assert record.done == 100
+    record.resolve([(batches[100], completed)])
+    assert record.done == 200
+
+
+@pytest.mark.parametrize("own", ["mine", None, nervix_ffi.LoadResult(skipped=7)])
+def test_load_result_of_the_user_is_kept(node, own):
+    error = ValueError()
+    error.load_result = own
+    with connect(node) as session, session.open_producer("quick") as quick, suppress(ValueError):
+        quick.load(raise_after([], error))
+    assert error.load_result is own
+
+
+def test_load_result_of_an_earlier_load_is_replaced(node):
+    error = ValueError()
+    with connect(node) as session, session.open_producer("quick") as quick:
+        for count in (1, 2):
+            with pytest.raises(ValueError):  # noqa: PT011
+                quick.load(raise_after(TABLES[:count], error), ordered=True)
+            assert error.load_result.rows == 2 * count
+
+
+def raise_after(tables, error):
+    yield from tables
+    raise error
