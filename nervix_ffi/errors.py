@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._util.text import describe_partial, printable_text
-from nervix_ffi.enums import EndReason, OpenRefusal, ReopenReason, Settlement
+from nervix_ffi.enums import EndReason, OpenRefusal, ProcessingFailure, ReopenReason, Settlement
 
 if TYPE_CHECKING:
     from nervix_ffi import Submission, aio
@@ -309,6 +309,12 @@ class NotAdmitted(BatchFailed):
 
 class ProcessingFailed(BatchFailed):
     """The graph failed to process the batch. It may have had partial effects."""
+
+    def __str__(self) -> str:
+        if self.outcome.failure != ProcessingFailure.ACK_TIMED_OUT:
+            return super().__str__()
+        cause = "an unread emitter, attached or DETACHED; check that each has a consumer"
+        return f"{super().__str__()}\nHint: the likely cause is {cause}"
 
 
 class OutcomeUnknown(BatchFailed):

@@ -55,6 +55,13 @@ def test_example_output_matches_comments(
         assert shown.splitlines() == re.findall(r"print\(.*\)\s+# (.*)", example)
 
 
+@pytest.mark.slow
+def test_script_loads_many_rows() -> None:
+    script = re.sub(r"(?m)^sales = .*", r"\g<0> * 50_000", blocks("README.md", "python")[0])
+    script = script.partition("    print(next(")[0]  # The subscription may overflow.
+    assert run_python("-c", script).stdout == "100000 rows were completed\n"
+
+
 def test_demo_prints_the_documented_output() -> None:
     (expected,) = blocks("README.md", "text")
     command = [sys.executable, "-u", ROOT / "examples" / "flights.py"]

@@ -89,7 +89,7 @@ def test_load_round_trip(node: LoopbackNode, tmp_path: Path) -> None:
 def test_failed_and_unknown_rows_are_reported_not_resent(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick:
         override_reply(node, "SubmitBatchRequest", "AckTimedOut")
-        with pytest.raises(nervix_ffi.errors.ProcessingFailed) as caught:
+        with pytest.raises(nervix_ffi.errors.ProcessingFailed, match="unread emitter") as caught:
             quick.load([pa.Table.from_pylist(ROWS[:10]), pa.Table.from_pylist(ROWS[:3])])
         assert caught.value.load_result.counts == nervix_ffi.RowCounts(completed=3, failed=10)
         done: list[int] = []
