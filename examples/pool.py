@@ -10,7 +10,7 @@ writer: nervix_ffi.Writer
 def open_writer() -> None:
     global writer
     session = nervix_ffi.connect(domain="shop")
-    writer = session.open_producer("till").writer(linger=0.5)
+    writer = session.open_producer("till").writer()
 
 
 def sell(cents: int) -> None:

@@ -1,6 +1,7 @@
 """Turn sales into loyalty points. Apply loyalty.plexus first."""
 
 import signal
+from contextlib import suppress
 
 import nervix_ffi
 
@@ -26,3 +27,9 @@ with (
     for signum in (signal.SIGINT, signal.SIGTERM):
         signal.signal(signum, lambda *_: ledger.stop())
     ledger.run(award_points, on_error="retry")
+    for endpoint in (
+        ledger,
+        awards,
+    ):  # A silent server must not delay the exit.
+        with suppress(nervix_ffi.DeadlineError):
+            endpoint.close(timeout=3)

@@ -15,7 +15,7 @@ def get_writer() -> nervix_ffi.Writer:
     if pid not in writers:
         session = nervix_ffi.connect(domain="shop")
         till = session.open_producer("till", reopen=True)
-        writers.setdefault(pid, till.writer(linger=0.5))
+        writers.setdefault(pid, till.writer())
     return writers[pid]
 
 

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures.thread  # noqa: F401 - asyncio's lazy import fails without a descriptor
 import inspect
 from asyncio import to_thread
 from collections.abc import Callable, Sized

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import OrderedDict
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ from typing import Any
 import click
 from rich.text import Text
 
-from nervix_ffi import Delivery
+from nervix_ffi import DeadlineError, Delivery
 from nervix_ffi._load.options import FORMATS, TEXT_FORMATS
 from nervix_ffi._util.platform import sync_directory
 from nervix_ffi.cli._common import as_json, open_session, with_connection
@@ -22,6 +22,9 @@ from nervix_ffi.cli._output import err, out, print_json, print_status
 
 #: The number of recent files that a redelivery can replace.
 REMEMBERED_FILES = 100_000
+
+#: A silent server must not delay the exit. It releases the consumer with the connection.
+CLOSE_TIMEOUT_S = 3
 
 _FILE_NAME = re.compile(r"(\d{12})-([0-9a-f]+)\.\w+")
 
@@ -148,7 +151,9 @@ def consume(
                 if count is not None:
                     identities.add(delivery.identity)
                     if len(identities) == count:
-                        return
+                        break
         except KeyboardInterrupt:
             if count is not None:
                 raise
+        with suppress(DeadlineError):
+            consumer.close(timeout=CLOSE_TIMEOUT_S)

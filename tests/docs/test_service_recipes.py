@@ -22,6 +22,8 @@ from tests.support.endpoints import execute, override_reply
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 SUBMIT = "SubmitBatchRequest"
+#: Keeps a recipe's rows in its buffer until they are flushed.
+LINGER = "import nervix_ffi; nervix_ffi.Producer.writer.__kwdefaults__['linger'] = 60"
 
 node = node_with(SHOP_GRAPH.read_text() + (EXAMPLES / "loyalty.plexus").read_text())
 
@@ -70,6 +72,37 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
         sell_and_wait(6)
         worker.terminate()  # While it is idle.
         assert (worker.stdout.read(), worker.wait(TIMEOUT_S)) == ("", 0)
+
+
+@pytest.mark.unix
+@pytest.mark.timing
+@pytest.mark.parametrize(
+    "command", ["worker.py", "-m nervix_ffi.cli consume ledger -d shop -o -"], ids=["worker", "cli"]
+)
+def test_idle_consumer_ends_on_sigterm_beside_a_silent_server(
+    node: LoopbackNode, command: str
+) -> None:
+    with run_service(node, *command.split()) as process:
+        wait(node, parked_reads=1)
+        for request in ("CloseEmitterRequest", "CloseIngestorRequest"):
+            node.control("drop_reply", kind=request)
+        process.terminate()
+        assert process.wait(10) == 0
+
+
+@pytest.mark.unix
+def test_task_sends_its_row_before_os_exit(node: LoopbackNode) -> None:
+    job = f"""{LINGER}
+import os, sys, types
+app = types.SimpleNamespace(task=lambda function: function)
+sys.modules["celery"] = types.SimpleNamespace(Celery=lambda name: app)
+import tasks
+tasks.sell("lamp", 4200)
+os._exit(0)
+"""
+    with run_service(node, "-c", job) as process:
+        assert process.wait(TIMEOUT_S) == 0
+    assert node.counts()["batches"]["received"] == 1
 
 
 def test_killed_load_resumes_without_losing_a_row(node: LoopbackNode, tmp_path: Path) -> None:
@@ -124,8 +157,11 @@ def test_web_handler_survives_faults(node: LoopbackNode) -> None:
 @pytest.mark.unix
 @pytest.mark.parametrize("options", [[], ["--preload"]], ids=["plain", "preload"])
 def test_gunicorn_workers_send_their_rows_when_stopped(
-    node: LoopbackNode, options: list[str]
+    node: LoopbackNode, options: list[str], tmp_path: Path
 ) -> None:
+    config = tmp_path / "config.py"
+    config.write_text(f"def post_worker_init(worker): {LINGER}")
+    options = [*options, f"--config={config}"]
     execute(node, "DROP EMITTER ledger;", domain="shop")  # Batches would wait for its consumer.
     items = [f"item{number}" for number in range(10)]
     command = "-m", "gunicorn", "wsgi:app", "--workers=2", "--bind=127.0.0.1:0", *options
@@ -147,13 +183,19 @@ def test_gunicorn_workers_send_their_rows_when_stopped(
 
 
 @pytest.mark.parametrize("method", multiprocessing.get_all_start_methods())
-def test_pool_workers_send_their_rows_at_exit(node: LoopbackNode, method: str) -> None:
+def test_pool_workers_send_their_rows_at_exit(
+    node: LoopbackNode, method: str, tmp_path: Path
+) -> None:
     execute(node, "DROP EMITTER ledger;", domain="shop")
-    job = f"import multiprocessing, pool; multiprocessing.set_start_method({method!r}); pool.main()"
+    job = tmp_path / "job.py"  # Every start method imports it in the workers.
+    job.write_text(
+        f"{LINGER}; import multiprocessing, sys; sys.path.append('.'); import pool\n"
+        f"if __name__ == '__main__': multiprocessing.set_start_method({method!r}); pool.main()"
+    )
     with (
         node.connect(domain="shop") as session,
         session.subscribe("sales") as sales,
-        run_service(node, "-c", job) as process,
+        run_service(node, str(job)) as process,
     ):
         assert (process.stderr.read(), process.wait(TIMEOUT_S)) == ("", 0)
         arrived = sales.to_arrow(1000, timeout=TIMEOUT_S)
