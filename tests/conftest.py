@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import os
+import gc
+import logging
 import shutil
 import signal
 import subprocess
@@ -12,7 +13,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 import nervix_ffi
 from nervix_ffi.testing import DemoShop, LoopbackNode
@@ -27,29 +29,52 @@ pytest.register_assert_rewrite("tests.faults.cuts")
 
 ROOT = Path(__file__).resolve().parent.parent
 
-#: Suites that compile code, or start processes for most of their tests.
-SLOW_SUITES = (
-    "tests/test_rust.py",
-    "tests/abi/host/",
-    "tests/abi/libraries/",
-    "tests/conformance/probes/",
-    "tests/docs/",
-    "tests/faults/",
-    "tests/packaging/",
-    "tests/programs/cli/",
-    "tests/programs/ray/",
+#: What ``--integration`` runs, together with the tests marked ``integration``. README's test
+#: command runs everything else, and does not import these files.
+INTEGRATION = (
+    "tests/docs",
+    "tests/faults/hostile",
+    "tests/faults/test_every_cut.py",
+    "tests/faults/test_interruptions.py",
+    "tests/features/load/test_real_files.py",
+    "tests/packaging",
+    "tests/programs/cli",
+    "tests/programs/ray",
     "tests/programs/test_paced_simulation.py",
+    "tests/programs/testing/test_plugin.py",
     "tests/programs/verdicts/test_crashes.py",
-    "tests/stress/",
+    "tests/stress",
 )
 
-# CI must be deterministic. Local runs explore new examples.
-settings.register_profile("ci", derandomize=True)
-if os.environ.get("CI") == "true":
-    settings.load_profile("ci")
+settings.register_profile(
+    "nervix",
+    derandomize=STRESS_SEED is None,
+    database=None,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
+settings.load_profile("nervix")
+if STRESS_SEED is None:
+    # Hypothesis also draws the constants of whichever modules earlier tests have imported.
+    providers.is_local_module_file = lambda _: False
+
+
+def in_integration(path: Path) -> bool:
+    return any(path.is_relative_to(ROOT / entry) for entry in INTEGRATION)
+
+
+def is_default_run(config: pytest.Config) -> bool:
+    """Whether this is README's test command. Paths on the command line run all their tests."""
+    no_paths = config.args_source is pytest.Config.ArgsSource.TESTPATHS
+    return no_paths and not config.getoption("--integration")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--integration",
+        action="store_true",
+        help="run the tests that a plain `pytest` leaves out",
+    )
     parser.addoption(
         "--protocol",
         choices=("nxsm", "nxel"),
@@ -58,28 +83,48 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Export the protocol version, so that nodes started by subprocesses use it too."""
+    """Prepare the environment that subprocesses inherit."""
     # A shell starts background jobs with SIGINT ignored, and child processes would inherit that.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(patch.undo)
+    # Otherwise each of hundreds of subprocesses would compile the package again.
+    patch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
+    patch.setattr(sys, "dont_write_bytecode", False)
     if protocol := config.getoption("--protocol"):
-        patch = pytest.MonkeyPatch()
-        config.add_cleanup(patch.undo)
         patch.setenv("NERVIX_LOOPBACK_PROTOCOL", protocol)
         translate_graphs(patch)
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    return True if is_default_run(config) and in_integration(collection_path) else None
+
+
 @pytest.hookimpl(tryfirst=True)  # Before -m selects.
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the slow suites and start them first, and disable timeouts in stress runs."""
-    items.sort(
-        key=lambda item: (item.path.name != "test_rust.py", not item.nodeid.startswith(SLOW_SUITES))
-    )
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Select one command's tests, start compiling first, and disable timeouts in stress runs."""
     for item in items:
-        if item.nodeid.startswith(SLOW_SUITES):
-            item.add_marker(pytest.mark.slow)
+        if in_integration(item.path):
+            item.add_marker(pytest.mark.integration)
         if STRESS_SEED is not None:
             item.add_marker(pytest.mark.timeout(0), append=False)
+    if (wanted := config.getoption("--integration")) or is_default_run(config):
+        selected = {item: bool(item.get_closest_marker("integration")) == wanted for item in items}
+        config.hook.pytest_deselected(items=[item for item in items if not selected[item]])
+        items[:] = filter(selected.get, items)
+    items.sort(key=lambda item: item.path.name != "test_rust.py")
+
+
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector, which many tests run."""
+    gc.collect()
+    gc.freeze()
+
+
+def pytest_sessionfinish() -> None:
+    """Keep the sessions that are finalized at exit from logging the faults that tests injected."""
+    logging.getLogger("nervix_ffi").addHandler(logging.NullHandler())
 
 
 def pytest_runtest_setup(item: pytest.Function) -> None:

@@ -1,44 +1,66 @@
-"""Run the tests of each Rust crate as part of this suite."""
+"""Run the Rust tests as part of this suite."""
 
 from __future__ import annotations
 
 import json
+import os
 import subprocess
-from collections import defaultdict
 from pathlib import Path
 
 import pytest
 
+from tests.support import STRESS_SEED
+
 CORE = Path(__file__).resolve().parent.parent / "core"
 
-# The first test also compiles, which takes as long as the machine needs.
+#: The name of the test binaries that README's test command runs.
+RULES = "rules"
+
+# A test also compiles, which takes as long as the machine needs.
 pytestmark = pytest.mark.timeout(1800, func_only=True)
 
 
-@pytest.fixture(scope="session")
-def executables() -> dict[str, list[str]]:
-    """Build the test executables and group them by crate folder.
+def build(*targets: str) -> list[tuple[Path, str, str]]:
+    """Build test binaries, and return the crate folder, the name and the path of each.
 
     One build of the workspace, with the profile of ``pip install``, reuses its dependencies.
     ``cargo test -p`` would select other features for each crate and compile them again.
     """
-    command = ["cargo", "test", "--release", "--locked", "--workspace", "--tests", "--no-run"]
+    command = ["cargo", "test", "--release", "--locked", "--workspace", "--no-run", *targets]
     output = subprocess.check_output(
         [*command, "--message-format=json-render-diagnostics"], cwd=CORE, encoding="utf-8"
     )
-    by_crate = defaultdict(list)
-    for message in map(json.loads, output.splitlines()):
-        if message.get("executable") and message["profile"]["test"]:
-            by_crate[Path(message["manifest_path"]).parent.name].append(message["executable"])
-    return by_crate
+    return [
+        (Path(message["manifest_path"]).parent, message["target"]["name"], message["executable"])
+        for message in map(json.loads, output.splitlines())
+        if message.get("executable") and message["profile"]["test"]
+    ]
 
 
-@pytest.mark.parametrize("crate", sorted(path.parent.name for path in CORE.glob("*/Cargo.toml")))
-def test_crate(crate: str, executables: dict[str, list[str]]) -> None:
-    assert executables[crate], "the crate has no tests"
+def run(binaries: list[tuple[Path, str, str]]) -> None:
+    assert binaries
+    seed = 0 if STRESS_SEED is None else STRESS_SEED + 1
+    environment = {**os.environ, "PROPTEST_RNG_SEED": str(seed)}
     failed = [
-        Path(executable).name
-        for executable in executables[crate]
-        if subprocess.call([executable, "--quiet"], cwd=CORE / crate) != 0
+        f"{crate.name}: {name}"
+        for crate, name, path in binaries
+        if subprocess.call([path, "--quiet"], cwd=crate, env=environment) != 0
     ]
     assert not failed
+
+
+def test_rules() -> None:
+    run(build("--test", RULES))
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("folder", sorted(path.parent.name for path in CORE.glob("*/Cargo.toml")))
+def test_crate(folder: str) -> None:
+    binaries = build("--tests")
+    run(
+        [
+            (crate, name, path)
+            for crate, name, path in binaries
+            if crate.name == folder and name != RULES
+        ]
+    )

@@ -1,4 +1,4 @@
-"""Run the long stress tests. The regular suite runs a short sample of each.
+"""Run the long stress tests. The two test commands run a short sample of each.
 
     python tools/stress.py                  all of them (several hours)
     python tools/stress.py cuts chaos       only these
@@ -55,6 +55,14 @@ STRESS_TESTS = {
         "memory after a million events and rows",
         f"{TESTS} tests/stress/test_memory.py tests/stress/test_memory_endpoints.py",
     ),
+    "properties": StressTest(
+        "the Hypothesis tests with a new seed",
+        f"{TESTS} -n auto tests -m hypothesis --hypothesis-seed {{seed}}",
+    ),
+    "rust": StressTest(
+        "the Rust tests, with a new seed for their property tests",
+        f"{TESTS} tests/test_rust.py",
+    ),
     "simulation": StressTest(
         "the engine in 20,000 simulated clusters",
         "cargo test --release --manifest-path core/Cargo.toml -p nervix-engine --test simulation",
@@ -73,11 +81,9 @@ def run(name: str, seed: int) -> bool:
     """Run one stress test and return whether it passed."""
     # libFuzzer treats seed 0 as "random".
     command = STRESS_TESTS[name].command.format(seed=seed, fuzz_seed=seed + 1)
-    own = {
-        "NERVIX_STRESS_SEED": str(seed),
-        "NERVIX_SIM_FROM": str(20_000 * seed),
-        "NERVIX_SIM_SEEDS": "20000",
-    }
+    own = {"NERVIX_STRESS_SEED": str(seed)}
+    if name == "simulation":
+        own |= {"NERVIX_SIM_FROM": str(20_000 * seed), "NERVIX_SIM_SEEDS": "20000"}
     print(
         f"\n== {name}: {STRESS_TESTS[name].about}\nNERVIX_STRESS_SEED={seed} {command}", flush=True
     )

@@ -28,13 +28,14 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: rustup default ${{ matrix.rust }}
       - run: sudo apt-get update && sudo apt-get install -y valgrind
-      - run: pip install -e '.[test]'
+      - run: pip install -e '.[integration]' -r tools/requirements.txt
       - if: matrix.dependencies == 'lowest'
         run: |
           pip install uv
           uv pip compile pyproject.toml --extra cli --resolution lowest-direct -o lowest.txt
           pip install -r lowest.txt
-      - run: python -m pytest -n 4 --dist worksteal --cov
+      - run: python -m pytest -n 4 --dist worksteal --cov --cov-fail-under=0
+      - run: python -m pytest -n 4 --dist worksteal --cov --cov-append --integration
 
   lint:
     runs-on: ubuntu-latest
@@ -46,7 +47,7 @@ jobs:
         with:
           python-version: "3.11"
       - run: rustup default 1.95 && rustup component add clippy rustfmt
-      - run: pip install -e '.[test]'
+      - run: pip install -e '.[integration]'
       - run: pip install -r tools/requirements.txt
       - run: tools/lint
       - run: cargo install --locked cargo-deny@0.22.3
@@ -62,8 +63,8 @@ jobs:
       - uses: actions/setup-python@a309ff8b426b58ec0e2a45f0f869d46889d02405 # v6.2.0
         with:
           python-version: "3.14"
-      - run: pip install -e '.[test]'
+      - run: pip install -e '.[integration]'
       - run: .github/start-nervix
-      - run: python -m pytest -m real_server --nervix-server=nervix://default:trial@127.0.0.1
+      - run: python -m pytest tests -m real_server --nervix-server=nervix://default:trial@127.0.0.1
       - if: failure()
         run: docker logs nervix

@@ -455,12 +455,10 @@ def shared_clock() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
         yield node, session.attach_clock(timeout=TIMEOUT_S)
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("K-4", "B-11")
 @settings(
     max_examples=250,
-    deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(

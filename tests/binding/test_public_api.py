@@ -19,6 +19,12 @@ from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 APIS = ("aio", "ray", "records", "testing", "verdicts")
 PROGRAMS = ("cli", "conformance", "paced_simulation")
 
+MODULES = [
+    "",
+    *(f".{name}" for name in APIS if name != "ray"),
+    pytest.param(".ray", marks=pytest.mark.integration),
+]
+
 
 @pytest.fixture(scope="module")
 def package(root: Path) -> griffe.Module:
@@ -79,7 +85,7 @@ def test_top_level_is_small() -> None:
     assert len(nervix_ffi.__all__) <= 75
 
 
-@pytest.mark.parametrize("api", ["", *(f".{name}" for name in APIS)])
+@pytest.mark.parametrize("api", MODULES)
 def test_classes_name_a_public_module(api: str) -> None:
     module = import_module(f"nervix_ffi{api}")
     for export in (getattr(module, name) for name in module.__all__):
@@ -88,7 +94,7 @@ def test_classes_name_a_public_module(api: str) -> None:
             assert getattr(import_module(export.__module__), export.__name__) is export
 
 
-@pytest.mark.parametrize("api", ["", *(f".{name}" for name in APIS)])
+@pytest.mark.parametrize("api", MODULES)
 def test_annotations_of_records_resolve(api: str) -> None:
     module = import_module(f"nervix_ffi{api}")
     for export in (getattr(module, name) for name in module.__all__):

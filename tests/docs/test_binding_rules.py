@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.conftest import in_integration
+
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/guide/binding-rules.md"
 
@@ -47,3 +49,15 @@ def test_row_is_complete(rule: str) -> None:
     assert left_to_user.endswith(".")
     for cell, folder in [(enforced_by, "nervix_ffi"), (test, "tests")]:
         assert re.search(rf"\b{rule}\b", find_definition(cell, folder)), f"{cell} must cite {rule}"
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_cited_test_is_in_the_first_command(rule: str) -> None:
+    cell = read_rows()[rule][-1]
+    path = cell.split("`")[3]
+    if path.startswith("core/"):
+        assert "/tests/rules" in path
+    else:
+        assert not in_integration(ROOT / "tests" / path)
+        decorators = find_definition(cell, "tests").splitlines()[:LINES_BEFORE]
+        assert "@pytest.mark.integration" not in decorators

@@ -28,8 +28,8 @@ def public_names() -> Iterator[str]:
             yield name
 
 
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="zensical needs Python 3.11")
 def test_site_builds_and_covers_public_api() -> None:
-    pytest.importorskip("zensical", reason="it needs Python 3.11")
     command = [sys.executable, "-m", "zensical", "build", "--strict", "--clean"]
     build = subprocess.run(
         command,

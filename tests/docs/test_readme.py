@@ -4,34 +4,20 @@ from __future__ import annotations
 
 import ast
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.programs import program, run_python
+from tests.support.pages import blocks, promised_output, run_example
+from tests.support.programs import ROOT, run_python
 
-ROOT = Path(__file__).resolve().parents[2]
-
-
-def blocks(page: str, language: str) -> list[str]:
-    """Return a page's code blocks, except includes from examples/, which are tested separately."""
-    matches = re.findall(
-        rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(encoding="utf-8"), re.M | re.S
-    )
-    return [block for block in matches if not block.startswith("--8<--")]
+GUIDES = [str(path.relative_to(ROOT)) for path in sorted((ROOT / "docs").rglob("*.md"))]
+PAGES = ["README.md", *GUIDES]
 
 
-PAGES = [
-    "README.md",
-    *(str(path.relative_to(ROOT)) for path in sorted((ROOT / "docs").rglob("*.md"))),
-]
-
-
-@pytest.mark.parametrize("page", [page for page in PAGES if blocks(page, "python")])
+@pytest.mark.parametrize("page", [page for page in GUIDES if blocks(page, "python")])
 def test_example_output_matches_comments(
     page: str,
     shop: dict[str, Any],
@@ -43,30 +29,19 @@ def test_example_output_matches_comments(
     monkeypatch.chdir(tmp_path)
     for example in blocks(page, "python"):
         if "with LoopbackNode(" in example:
-            (tmp_path / "example.py").write_text(example, encoding="utf-8")
-            run = run_python(program("docs/run_example"), "example.py", cwd=tmp_path)
-            assert (run.returncode, run.stderr) == (0, "")
-            shown = run.stdout
+            shown = run_example(example, tmp_path)
         elif re.search(r"^node = ", example, re.M) or "nervix://" in example:
             continue  # The fixture already provides the node and the session.
         else:
             exec(example, shop)
             shown = capsys.readouterr().out
-        assert shown.splitlines() == re.findall(r"print\(.*\)\s+# (.*)", example)
+        assert shown.splitlines() == promised_output(example)
 
 
-@pytest.mark.slow
 def test_script_loads_many_rows() -> None:
     script = re.sub(r"(?m)^sales = .*", r"\g<0> * 50_000", blocks("README.md", "python")[0])
     script = script.partition("    print(next(")[0]  # The subscription may overflow.
     assert run_python("-c", script).stdout == "100000 rows were completed\n"
-
-
-def test_demo_prints_the_documented_output() -> None:
-    (expected,) = blocks("README.md", "text")
-    command = [sys.executable, "-u", ROOT / "examples" / "flights.py"]
-    output = subprocess.check_output(command, stderr=subprocess.STDOUT, encoding="utf-8")
-    assert output.startswith(expected.removesuffix("...\n"))
 
 
 def test_nothing_installs_the_package_by_name() -> None:

@@ -20,6 +20,16 @@ from tests.support.programs import ROOT, program
 #: CPython itself reads uninitialised memory, and frees little at exit.
 VALGRIND = ["valgrind", "-q", "--error-exitcode=99", "--undef-value-errors=no", "--fair-sched=yes"]
 
+UNDER_VALGRIND = pytest.param(
+    VALGRIND,
+    id="valgrind",
+    marks=[
+        pytest.mark.integration,
+        pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed"),
+        pytest.mark.timeout(900),  # Half a minute of processor time, on a machine that may be busy.
+    ],
+)
+
 #: The public classes that call the library but hold no native object.
 WITHOUT_HANDLE = {"CancelToken", "Gap", "Statement", "connect"}
 
@@ -59,18 +69,19 @@ def test_handles_refuse_copy(shop_node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-15")
-@pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")
-@pytest.mark.timeout(900)  # Half a minute of processor time, on a machine that may be busy.
+@pytest.mark.parametrize("checker", [pytest.param([], id="plain"), UNDER_VALGRIND])
 @pytest.mark.parametrize("library", ["bundled", "imitation"])
 def test_use_while_finalizing(
-    shop_node: LoopbackNode, imitations: dict[int, Path], library: str
+    shop_node: LoopbackNode, imitations: dict[int, Path], library: str, checker: list[str]
 ) -> None:
-    environment = {**os.environ, "PYTHONMALLOC": "malloc"}
+    # Without valgrind, Python and glibc overwrite freed memory, so that using it fails.
+    allocator = "malloc" if checker else "malloc_debug"
+    environment = {**os.environ, "PYTHONMALLOC": allocator, "MALLOC_PERTURB_": "165"}
     if library == "imitation":
         environment["NERVIX_CLIENT_LIBRARY"] = str(imitations[3])
     command = [sys.executable, "-u", program("faults/use_while_finalizing"), shop_node.uri]
     result = subprocess.run(
-        [*VALGRIND, *command], cwd=ROOT, env=environment, capture_output=True, text=True
+        [*checker, *command], cwd=ROOT, env=environment, capture_output=True, text=True
     )
     assert result.returncode == 0, result.stderr
     allowed = ["works"] if library == "bundled" else ["works", "unsupported"]

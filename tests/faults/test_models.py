@@ -293,12 +293,11 @@ class ProducerMachine(Machine):
 
     @invariant()
     def pending_matches_model(self) -> None:
-        untaken = [
-            entry.handle
-            for entry in self.all
-            if entry.producer is self.producer and entry.handle.outcome is None
-        ]
-        assert [entry for entry in self.producer.pending() if entry.outcome is None] == untaken
+        # Outcomes arrive at any time, so read the list first, and each outcome after it.
+        listed = self.producer.pending()
+        mine = [entry.handle for entry in self.all if entry.producer is self.producer]
+        assert listed == [handle for handle in mine if handle in listed]
+        assert all(handle in listed or handle.done() for handle in mine)
 
     def teardown(self) -> None:
         try:
@@ -335,7 +334,6 @@ def test_producer_model() -> None:
         settings=settings(
             max_examples=25,
             stateful_step_count=25,
-            deadline=None,
             # Shrinking is too slow: every attempt starts a node.
             phases=[Phase.reuse, Phase.generate],
             suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
@@ -523,12 +521,11 @@ class ConsumerMachine(Machine):
         self.undetected = False
         self.lost()
 
-    @precondition(lambda self: not self.interrupted)
     @rule()
     def end_the_attachment(self) -> None:
-        if not counts(self.node)["consumers"]:
-            # The consumer is waiting to reattach.
-            return
+        # Not a precondition: Hypothesis requires those to be the same when it repeats steps.
+        if self.interrupted or not counts(self.node)["consumers"]:
+            return  # The consumer has yet to reattach.
         self.node.control("end_consumer")
         self.undetected = True
         self.lost()
@@ -610,7 +607,6 @@ def test_consumer_model() -> None:
         settings=settings(
             max_examples=25,
             stateful_step_count=25,
-            deadline=None,
             # Shrinking is too slow: every attempt starts a node.
             phases=[Phase.reuse, Phase.generate],
             suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],

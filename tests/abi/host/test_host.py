@@ -168,6 +168,7 @@ def test_endpoints(hosts: Path) -> None:
 
 
 @pytest.mark.unix
+@pytest.mark.integration
 @needs_valgrind
 @pytest.mark.rule("B-2", "B-3", "F-9")
 def test_commands_and_subscription_under_memory_checker(hosts: Path) -> None:
@@ -177,6 +178,7 @@ def test_commands_and_subscription_under_memory_checker(hosts: Path) -> None:
 
 
 @pytest.mark.unix
+@pytest.mark.integration
 @needs_valgrind
 @pytest.mark.rule("B-2", "B-9", "B-11", "B-14", "B-15")
 def test_endpoints_under_memory_checker(hosts: Path) -> None:
@@ -192,6 +194,7 @@ def test_threads(hosts: Path) -> None:
 
 
 @pytest.mark.unix
+@pytest.mark.integration
 @needs_valgrind
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-14", "B-15", "F-9")
 def test_threads_under_memory_checker(hosts: Path) -> None:

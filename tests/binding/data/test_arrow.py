@@ -124,11 +124,9 @@ def check_event(case: Case, event: Rows, by_id: dict[int, dict[str, Any]]) -> li
     return ids
 
 
-@pytest.mark.slow
 @pytest.mark.rule("R-3", "R-4", "R-5", "B-4", "B-6")
 @settings(
     max_examples=120,
-    deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(case=cases())
@@ -171,8 +169,7 @@ def test_rows_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Cas
         assert case.key or seen == list(by_id)
 
 
-@pytest.mark.slow
-@settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=25, suppress_health_check=list(HealthCheck))
 @given(case=cases(), step=st.integers(1, 3), datetimes=st.booleans())
 def test_row_iterator_agrees_with_events(
     lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, step: int, datetimes: bool
@@ -193,11 +190,9 @@ def test_row_iterator_agrees_with_events(
         assert repr(list(itertools.islice(rows, len(expected)))) == repr(expected)
 
 
-@pytest.mark.slow
 @pytest.mark.rule("R-3", "R-5")
 @settings(
     max_examples=60,
-    deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(case=cases())

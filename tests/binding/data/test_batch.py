@@ -161,11 +161,9 @@ def canonical(case: Case, batch: pa.RecordBatch) -> list[list[Any]]:
     return [from_arrow(field.kind, batch.column(index)) for index, field in enumerate(case.fields)]
 
 
-@pytest.mark.slow
 @pytest.mark.rule("P-3", "EC-3", "B-13", "R-5")
 @settings(
     max_examples=80,
-    deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(case=cases(), name=st.sampled_from(sorted(SUBMIT_METHODS)))
@@ -251,7 +249,6 @@ def buffers(column: pa.Array) -> list[pa.Buffer]:
 @pytest.mark.rule("B-15", "EC-3")
 @settings(
     max_examples=40,
-    deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(case=cases())

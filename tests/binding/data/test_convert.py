@@ -96,7 +96,6 @@ def test_batch_from_arrow_exporter(till: Producer, name: str) -> None:
 
 
 def test_polars_needs_no_pyarrow(shop: LoopbackNode) -> None:
-    pytest.importorskip("polars")
     result = run_python(
         program("binding/polars_without_pyarrow"),
         SERVER=shop.uri,

@@ -7,7 +7,6 @@ from dataclasses import make_dataclass
 from typing import Any, NamedTuple, TypedDict
 
 import pydantic
-import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
@@ -65,7 +64,6 @@ METHODS: list[Callable[[Producer, list[Any]], object]] = [
 ]
 
 
-@pytest.mark.slow
 def test_rows_survive_every_method_and_model() -> None:
     schema = Schema(", ".join(f"{name} {kind}" for name, kind, _, _ in FIELDS))
     graph = f"""CREATE UNPACED DOMAIN lab; USE lab; {schema.create_statement("row")}
@@ -75,7 +73,7 @@ def test_rows_survive_every_method_and_model() -> None:
         producer = session.open_producer("inlet")
         consumer = session.open_consumer("outlet")
 
-        @settings(deadline=None, max_examples=8, phases=[Phase.generate])
+        @settings(max_examples=8, phases=[Phase.generate])
         @given(ROWS)
         def check(original: list[dict[str, Any]]) -> None:
             original = [{name: row[name] for name in HINTS} for row in original]

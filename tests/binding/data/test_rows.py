@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from nervix_ffi import REDACTED, Batch, DataError, Duration, InvalidArgumentError, Schema, Timestamp
@@ -68,8 +68,6 @@ def columns(schema: Schema, rows: list[Any], cast: bool = False) -> list[list[An
     return [batch.column(name).to_list() for name in schema.names]
 
 
-@pytest.mark.slow
-@settings(deadline=None)
 @given(schemas_and_rows())
 def test_values_round_trip(case: tuple[Schema, list[dict[str, Any]]]) -> None:
     schema, rows = case

@@ -70,7 +70,6 @@ def test_parse_field_list() -> None:
     assert (schema.fields[6].nullable, schema.fields[6].sensitive) == (True, True)
 
 
-@pytest.mark.slow
 @given(schemas())
 def test_string_round_trip(schema: Schema) -> None:
     assert (
@@ -87,7 +86,6 @@ def _arrow(levels: tuple[Level, ...]) -> pa.DataType:
     )
 
 
-@pytest.mark.slow
 @given(schemas())
 def test_arrow_schema_lacks_only_sensitivity(schema: Schema) -> None:
     arrow = pa.schema(

@@ -137,7 +137,6 @@ def test_refused_download_keeps_existing_file(
     assert no_temp_files(target.parent, target)
 
 
-@pytest.mark.slow
 @pytest.mark.rule("A-5", "A-6")
 @pytest.mark.blocking_only
 def test_download_retries_after_disconnect_and_read_failure(
@@ -231,7 +230,6 @@ def test_backup_is_recoverable_after_disk_full(
     assert no_temp_files(target.parent, target)
 
 
-@pytest.mark.slow
 @pytest.mark.rule("U-2", "W-5")
 @pytest.mark.blocking_only
 def test_large_archive_survives_cuts_and_leader_change(
@@ -353,7 +351,6 @@ def test_refused_restore_is_not_retried(
     assert calls(node, "RestoreBackup") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.rule("W-3", "W-4", "W-5", "B-10")
 @pytest.mark.blocking_only
 def test_restore_retries_until_outcome_is_known(
@@ -382,7 +379,6 @@ def test_restore_follows_leader_change(cluster: LoopbackNode, tmp_path: Path) ->
         assert call.result().completed
 
 
-@pytest.mark.slow
 @pytest.mark.rule("W-2")
 @pytest.mark.blocking_only
 def test_archive_modified_during_restore(
@@ -417,7 +413,6 @@ def test_invalid_archive_file(session: nervix_ffi.Session, tmp_path: Path) -> No
         restore(session, tmp_path / "text")
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 def test_archives_example(root: Path) -> None:
     result = run_python(root / "examples" / "archives.py")

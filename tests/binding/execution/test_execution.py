@@ -99,7 +99,6 @@ def test_recovers_after_repeated_disconnects(
     assert counts(node)["sessions"]["opened"] == 6
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-3", "D-4", "B-1", "N-4")
 def test_uncertain_command_can_be_rerun(node: LoopbackNode) -> None:
@@ -248,7 +247,6 @@ def test_unknown_outcome_is_retried_with_same_reference(
     assert outcome.message != "effects were applied"
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-6", "N-4")
 def test_persistent_unknown_outcome_is_uncertain(node: LoopbackNode) -> None:

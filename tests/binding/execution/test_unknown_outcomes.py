@@ -289,7 +289,6 @@ def test_lost_reply_is_recovered_transparently(node: LoopbackNode) -> None:
     assert count_executions(node, outcome.reference) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("C-10", "D-4")
 def test_unsent_command_is_reported_as_unsent(node: LoopbackNode) -> None:

@@ -20,7 +20,6 @@ def test_secret_is_redacted(statement: str) -> None:
     assert "xyzzy" not in redact(statement)
 
 
-@pytest.mark.slow
 def test_long_line_of_secrets_is_redacted() -> None:
     # Searching the line again for each secret would take hours.
     statement = "CONFIG {" + "'a'='xyzzy'," * 50_000

@@ -65,8 +65,7 @@ def test_string_is_one_token(value: str) -> None:
     assert [token.kind for token in tokenize(bind_params("$1;", [value]))] == ["string", "symbol"]
 
 
-@pytest.mark.slow
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(st.one_of(st.tuples(st.just(kind), values) for kind, values in VALUES.items()))
 @example(("I8", -128))
 @example(("I64", -(2**63)))

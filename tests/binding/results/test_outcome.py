@@ -6,7 +6,7 @@ import importlib.metadata
 import time
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 import nervix_ffi
@@ -136,8 +136,6 @@ STATEMENTS = st.lists(
 ).map(tuple)
 
 
-@pytest.mark.slow
-@settings(deadline=None)
 @given(TEXTS, st.lists(DIAGNOSTICS, max_size=30).map(tuple), STATEMENTS, TEXTS)
 def test_outcome_text_is_bounded_and_escaped(
     message: str,

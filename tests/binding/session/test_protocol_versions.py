@@ -67,7 +67,6 @@ def test_invalid_handshake_is_reported_and_retried(
         assert session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).completed
 
 
-@pytest.mark.slow
 @pytest.mark.rule("C-12", "T-8")
 def test_progress_reports_extend_timeout(
     newer: LoopbackNode,

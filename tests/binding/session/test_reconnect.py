@@ -60,7 +60,6 @@ def take(receiver: nervix_ffi.Consumer) -> list[Any]:
     return row_ids
 
 
-@pytest.mark.slow
 @pytest.mark.rule("D-5", "S-7", "B-7")
 @pytest.mark.blocking_only
 def test_mass_reconnect_restores_subscriptions(
@@ -99,7 +98,6 @@ def min_backoff_s(attempts: int) -> float:
     return sum(min(0.1 * 2.0**failure, 1.0) / 2 for failure in range(attempts - 1))
 
 
-@pytest.mark.slow
 @pytest.mark.rule("D-2", "D-4", "D-6", "S-7", "B-7")
 @pytest.mark.parametrize("waits", ["events", "command", "delivery"])
 @pytest.mark.blocking_only
@@ -141,7 +139,6 @@ def test_backoff_while_node_is_down(node: LoopbackNode, waits: str) -> None:
         assert count_requests(node, "SubscribeRequest") == opened + 1
 
 
-@pytest.mark.slow
 @pytest.mark.rule("D-2", "D-6", "S-7")
 @pytest.mark.blocking_only
 def test_backoff_when_node_drops_every_session(
@@ -225,7 +222,6 @@ def test_refused_restoration_is_reported_and_retried(
 # ---- idle connections
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("T-8", "EC-2", "S-9")
 @pytest.mark.parametrize(
@@ -314,7 +310,6 @@ def producing(session: nervix_ffi.Session) -> Callable[[], None]:
     return gap
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("T-8", "D-6", "S-7", "K-5", "EC-5", "P-8")
 @pytest.mark.parametrize("thing", [subscribed, following, consuming, producing])
@@ -384,7 +379,6 @@ def test_in_flight_work_on_dead_connection(node: LoopbackNode) -> None:
         assert (count_forbidden_resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("P-5", "P-7", "T-8", "B-14")
 def test_unanswered_batch_stays_pending(node: LoopbackNode) -> None:
@@ -428,7 +422,6 @@ def command(body: Any) -> tuple[Any, ...]:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.rule(
     "D-5", "D-1", "E-2", "X-2", "X-6", "S-7", "K-5", "P-8", "EC-5", "L-3", "B-7", "B-9", "B-16"
 )

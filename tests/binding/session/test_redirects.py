@@ -114,7 +114,6 @@ def test_waits_for_election(cluster: LoopbackNode) -> None:
         assert count_executions(cluster, outcome.reference) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.rule("D-2", "D-4")
 def test_retry_after_election_timeout(
     cluster: LoopbackNode,

@@ -171,7 +171,6 @@ def test_multipart_reply(
     assert counts(node)["sessions"]["opened"] == 1
 
 
-@pytest.mark.slow
 @pytest.mark.rule("F-7", "C-3")
 def test_multipart_replies_interleave_with_rows(
     node: LoopbackNode, session: nervix_ffi.Session

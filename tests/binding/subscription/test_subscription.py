@@ -427,7 +427,6 @@ def test_one_frame_near_the_limit_fits(node: LoopbackNode, session: nervix_ffi.S
 CLIENT = program("binding/blocking_subscriber")
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.rule("S-9")

@@ -136,7 +136,6 @@ def test_lost_begin_reply_is_recovered(node: LoopbackNode, session: Session) -> 
 # ---- the domain
 
 
-@pytest.mark.slow
 @pytest.mark.rule("L-1", "X-1")
 @pytest.mark.blocking_only
 def test_prepare_after_failed_revert_uses_previous_domain(
@@ -198,7 +197,6 @@ def test_errors_do_not_keep_session_alive(node: LoopbackNode, how: str) -> None:
 # ---- several threads
 
 
-@pytest.mark.slow
 @pytest.mark.rule("X-1", "X-3", "X-6")
 def test_threads_get_their_own_transaction_status(node: LoopbackNode, session: Session) -> None:
     rounds = 40

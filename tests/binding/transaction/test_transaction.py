@@ -387,7 +387,6 @@ def test_forbidden_requests_are_not_sent(node: LoopbackNode, session: nervix_ffi
     readings.close()
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3", "D-4", "N-4")
 def test_uncertain_commit_is_recovered(node: LoopbackNode) -> None:
@@ -413,7 +412,6 @@ def test_uncertain_commit_is_recovered(node: LoopbackNode) -> None:
     assert list(count_applied(node).values()) == [1]
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3")
 @pytest.mark.parametrize("again", ["block", "commit", "execution"])
@@ -454,7 +452,6 @@ def test_append_timeout_reverts(node: LoopbackNode, session: nervix_ffi.Session,
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-3", "X-4", "E-3")
 def test_reviewed_commit_excludes_uncertain_append(

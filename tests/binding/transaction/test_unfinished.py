@@ -28,7 +28,6 @@ from tests.support.transactions import (
 pytestmark = pytest.mark.usefixtures("each_api")
 
 
-@pytest.mark.slow
 @pytest.mark.rule("X-3", "N-2", "N-4")
 @pytest.mark.blocking_only
 def test_command_after_failed_revert(node: LoopbackNode, session: nervix_ffi.Session) -> None:
@@ -67,7 +66,6 @@ def test_domain_is_restored_after_failed_revert(
     assert exists(node, "SCHEMA later")
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3", "N-4")
 @pytest.mark.parametrize("arrived", [True, False])
@@ -118,7 +116,6 @@ def test_command_after_uncertain_begin(node: LoopbackNode, session: nervix_ffi.S
     assert exists(node, "SCHEMA later")
 
 
-@pytest.mark.slow
 @pytest.mark.rule("X-3")
 @pytest.mark.blocking_only
 def test_concurrent_commands_wait_for_revert(
@@ -155,7 +152,6 @@ def test_unsent_commit_reverts(node: LoopbackNode, session: nervix_ffi.Session, 
     assert exists(node, "SCHEMA later")
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-4", "X-5")
 def test_expired_commit_is_not_repeated(node: LoopbackNode) -> None:

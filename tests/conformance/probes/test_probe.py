@@ -76,6 +76,7 @@ def test_rows_probe_on_other_relays(name: str) -> None:
     assert report == golden.expected_report(name).splitlines()
 
 
+@pytest.mark.integration
 @pytest.mark.rule("B-6", "R-5")
 @pytest.mark.parametrize("name", PROBES)
 def test_probe_on_official_library(name: str, imitation: Path) -> None:

@@ -9,7 +9,6 @@ import pytest
 from tests.support.programs import run_python
 
 
-@pytest.mark.slow
 @pytest.mark.rule("F-1", "CF-2")
 def test_generated_code_is_current(root: Path) -> None:
     result = run_python(str(root / "tools" / "codegen" / "wire_generate.py"), "--check")

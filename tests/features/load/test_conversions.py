@@ -17,7 +17,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from nervix_ffi import Batch, DataError, Schema
@@ -102,8 +102,6 @@ def test_conversion_table(case: tuple[Any, ...]) -> None:
         assert actual == ([1, "n"] if expected is REFUSED else [{"n": None}, {"n": expected}])
 
 
-@pytest.mark.slow
-@settings(deadline=None)
 @given(st.integers(0, 62), st.integers(-1, 1), st.sampled_from([1, -1]))
 def test_integers_convert_exactly_or_are_refused(power: int, step: int, sign: int) -> None:
     value = sign * (2**power + step)
@@ -119,7 +117,6 @@ def test_integers_convert_exactly_or_are_refused(power: int, step: int, sign: in
                 refusal(source, f"n {kind}")
 
 
-@settings(deadline=None)
 @given(
     st.datetimes(datetime(1700, 1, 1), datetime(2250, 1, 1)),
     st.sampled_from(["America/New_York", "Australia/Lord_Howe", "Europe/Dublin", "Asia/Kolkata"]),

@@ -45,7 +45,6 @@ def files(folder: Path) -> dict[str, Path]:
     return paths
 
 
-@pytest.mark.slow
 def test_load_source_types(node: LoopbackNode, tmp_path: Path) -> None:
     sources = {
         "a list": ROWS,
@@ -72,7 +71,6 @@ def test_collect_as_frame(node: LoopbackNode) -> None:
             assert list(collect(2, timeout=TIMEOUT_S)["id"]) == [0, 1]
 
 
-@pytest.mark.slow
 def test_load_round_trip(node: LoopbackNode, tmp_path: Path) -> None:
     with (
         connect(node) as session,

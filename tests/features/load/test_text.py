@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from nervix_ffi import InvalidArgumentError
@@ -20,7 +20,6 @@ from tests.features.load.support import batches, read, refusal
 ALPHABET = "a1,;|\t\"' \\é\r\n"
 
 
-@settings(deadline=None)
 @given(
     data=st.data(),
     names=st.sampled_from([["a"], ["a", "b"], ["a", "b", "c"]]),
@@ -118,7 +117,6 @@ def test_layout_options_are_not_ignored(options: Any) -> None:
             read(source, "n I64", format="parquet", **options)
 
 
-@settings(deadline=None)
 @given(
     rows=st.lists(
         st.fixed_dictionaries(

@@ -13,7 +13,7 @@ import pandas
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from nervix_ffi import Batch, DataError, Schema
@@ -186,9 +186,7 @@ def read_with_pyarrow(content: bytes, suffix: str) -> list[dict[str, Any]]:
     return rows
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["arrow", "arrows", "parquet"])
-@settings(deadline=None)
 @given(data=st.data())
 def test_damaged_files_send_only_what_pyarrow_reads(suffix: str, data: st.DataObject) -> None:
     content = bytearray(sample_file(suffix))

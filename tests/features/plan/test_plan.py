@@ -36,7 +36,6 @@ def upload(tmp_path: Path) -> str:
     return f"CREATE IF NOT EXISTS RESOURCE files; UPLOAD RESOURCE files VERSION '{tmp_path}';"
 
 
-@pytest.mark.slow
 @pytest.mark.blocking_only
 def test_every_file_layout_applies_twice(session: Session, upload: str) -> None:
     models = (

@@ -104,8 +104,7 @@ def test_list_that_contains_itself_is_refused(endpoints):
         writer.write({"id": 1, "f15": cycle})
 
 
-@pytest.mark.slow
-@settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=150, suppress_health_check=list(HealthCheck))
 @given(rows=st.lists(ROWS, min_size=4, max_size=8), cast=st.booleans())
 @example(rows=[{}, {"id": True}, {"id": 1, "other": None}, {"id": 1, "f8": 0.1}], cast=False)
 def test_write_agrees_with_the_conversion_table(endpoints, rows, cast):

@@ -531,7 +531,6 @@ def test_rows_wait_for_start_with_reopen(node):
         assert producer.send(rows(2), timeout=TIMEOUT_S).completed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("handler", ["raises", "writes"])
 def test_signal_handler_at_every_point(node, session, handler):
     """Every row is buffered once or not at all, and every failure is reported."""
@@ -587,7 +586,6 @@ def test_signal_handler_at_every_point(node, session, handler):
     assert accepted <= set(arrived) | failed
 
 
-@pytest.mark.slow
 @pytest.mark.unix
 def test_eight_threads_with_cuts_signals_and_forks(node, session):
     with session.subscribe("quiet") as subscription, ThreadPoolExecutor(1) as pool:
@@ -622,7 +620,6 @@ def test_exit_sends_buffered_and_later_rows(node, session, api):
         assert subscription.to_arrow(3, timeout=TIMEOUT_S)["id"].to_pylist() == [1, 2, 3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["blocking", "asyncio"])
 def test_exit_reports_what_it_cannot_confirm(node, api):
     result = run_python(program("features/writer/exit_with_rows"), node.uri, api, "gated")

@@ -39,7 +39,6 @@ def test_scratch_domain_keeps_its_settings(tmp_path: Path, monkeypatch: pytest.M
                 assert session.domain == scratch.domain
 
 
-@pytest.mark.slow
 def test_server_subset_runs_on_a_separate_node(root: Path) -> None:
     with LoopbackNode(password="secret", protocol="nxel") as node, node.connect() as session:
         url = node.uri.replace("http://", "nervix://default:secret@")

@@ -39,7 +39,6 @@ def read_records(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
     return {batch_id: tuple(values) for batch_id, *values in rows}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["before", "after"])
 def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> None:
     for number in range(1, 100):
@@ -106,7 +105,6 @@ def test_two_processes_write_to_one_journal(
     }
 
 
-@pytest.mark.slow
 def test_concurrent_creation(path: Path) -> None:
     processes = [
         start_python(program("programs/verdicts/journal_create"), str(path)) for _ in range(4)

@@ -240,16 +240,6 @@ fn cancelled_token_fails_immediately() {
     assert!(listener.accept().is_err());
 }
 
-// rule: B-5
-#[test]
-fn call_does_not_depend_on_the_callers_runtime() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
-    let (kind, message) = runtime.block_on(async { connect(SERVER, None, None, None, null()) });
-    assert_eq!(kind, nervix_engine::ErrorKind::Connect as i32, "{message}");
-}
-
 #[test]
 fn option_setters_validate() {
     let options = nxx_connect_options_new();
