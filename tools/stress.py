@@ -52,8 +52,9 @@ STRESS_TESTS = {
         f"{TESTS} -n auto tests/faults/test_interruptions.py",
     ),
     "memory": StressTest(
-        "memory after a million events and rows",
-        f"{TESTS} tests/stress/test_memory.py tests/stress/test_memory_endpoints.py",
+        "memory after a million events and rows, and during floods",
+        f"{TESTS} tests/stress/test_memory.py tests/stress/test_memory_endpoints.py "
+        "tests/faults/hostile/test_flood.py",
     ),
     "properties": StressTest(
         "the Hypothesis tests with a new seed",

@@ -20,6 +20,8 @@ PROGRAMS = Path(__file__).resolve().parent / "subprocesses"
 def test_wheel_contents_and_tags(tree: Tree, tmp_path: Path) -> None:
     process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
     assert process.returncode == 0, process.stdout
+    (call,) = tree.cargo_calls()
+    assert call[:4] == ["build", "--profile", "release", "--locked"]
     (wheel,) = (tmp_path / "wheels").iterdir()
     assert "-cp310-abi3-" in wheel.name
     with zipfile.ZipFile(wheel) as archive:
@@ -74,14 +76,6 @@ def test_wheel_contents_and_tags(tree: Tree, tmp_path: Path) -> None:
         str(target / "nervix_ffi" / "__init__.py"),
         str(target / "nervix_ffi" / "libnervix_client_ffi.so"),
     ]
-
-
-@pytest.mark.unix
-def test_cargo_builds_a_locked_release(tree: Tree, tmp_path: Path) -> None:
-    process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
-    assert process.returncode == 0, process.stdout
-    (call,) = tree.cargo_calls()
-    assert call[:4] == ["build", "--profile", "release", "--locked"]
 
 
 @pytest.mark.unix

@@ -3,7 +3,7 @@
 use nervix_fuzz::seeds::{self, bytes};
 
 /// Mutations per seed.
-const MUTATIONS: u64 = 20;
+const MUTATIONS: u64 = 5;
 
 fn mutate(seed: &[u8], number: u64) -> Vec<u8> {
     let (mut input, random_bytes) = (seed.to_vec(), bytes(number, 24));

@@ -82,6 +82,11 @@ impl RowsFrame {
         &self.frame
     }
 
+    /// Whether the fast path extracted the cells. The result is the same either way.
+    pub fn took_fast_path(&self) -> bool {
+        self.scanned.is_some()
+    }
+
     /// The number of rows, known before they are checked.
     pub fn row_count(&self) -> usize {
         self.rows().len()
@@ -797,40 +802,4 @@ fn write_row(encoder: &mut Encoder, cells: &[CellValue]) -> Result<Offset, Encod
         let cells = e.each(cells, |e, cell| e.table(|e| Ok([(CELL, cell.write(e)?)])))?;
         Ok([(SOLE_FIELD, Value::Offset(cells))])
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::{Cell, I64Cell, ListCell, ServerBody, StringCell};
-
-    /// Falling back to the verifier would be correct, but much slower.
-    #[test]
-    fn fast_path_handles_nulls_zeros_and_lists() {
-        let number = |value| CellValue::I64Cell(I64Cell { value });
-        let text = |value: &str| {
-            let value = value.to_owned();
-            CellValue::StringCell(StringCell { value })
-        };
-        let list = |values: Vec<CellValue>| {
-            let elements = values.into_iter().map(|value| Cell { value }).collect();
-            CellValue::ListCell(ListCell { elements })
-        };
-        let handle = SubscriptionHandle {
-            name: "s".to_owned(),
-            generation: 1,
-        };
-        let rows = [
-            vec![number(7), text("seven"), list(vec![text("a"), text("b")])],
-            vec![number(0), CellValue::NullCell, list(vec![])],
-            vec![CellValue::NullCell, text(""), CellValue::RedactedCell],
-        ];
-        let bytes = encode_rows(&handle, &Dialect::default(), Some(&[text("key")]), &rows);
-        let frame = Frame::copy_from(&bytes.unwrap_or_default());
-        let scanned = match codec::decode_server(&frame).map(|message| message.body) {
-            Ok(ServerBody::SubscriptionRows(rows)) => rows.scanned.map(|scanned| scanned.rows),
-            _ => None,
-        };
-        assert_eq!(scanned, Some(3));
-    }
 }

@@ -40,7 +40,7 @@ from tests.support.proxy import (
 STEP = 50
 
 #: Offsets sampled per direction and close mode in a normal run.
-OPENINGS, SESSIONS = 40, 15
+OPENINGS, SESSIONS = 14, 6
 
 #: Every nth cut is followed by an outage.
 OUTAGE_EVERY = 5

@@ -22,6 +22,7 @@ from tests.conformance.wire.writer import cell, encoded, rows_frame, server_fram
 from tests.faults.processes import MAX_LATENCY_S, interrupt
 from tests.support import (
     DOMAIN,
+    STRESS_SEED,
     TIMEOUT_S,
     connect,
     counts,
@@ -208,7 +209,7 @@ def check_replies(session: nervix_ffi.Session, producer: nervix_ffi.Producer) ->
     """Check that eight threads each receive the replies to their own requests."""
 
     def work(index: int) -> None:
-        for number in range(2):
+        for number in range(1 if STRESS_SEED is None else 2):
             name = f"made_{index}_{number}"
             assert session.execute(f"CREATE SCHEMA {name} (id U32);", timeout=TIMEOUT_S).completed
             assert name in (

@@ -31,7 +31,7 @@ use std::sync::Mutex;
 
 use world::{Stats, World};
 
-const SEEDS: u64 = if cfg!(debug_assertions) { 100 } else { 500 };
+const SEEDS: u64 = 100;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| {

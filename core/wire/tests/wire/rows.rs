@@ -653,3 +653,33 @@ proptest! {
         }
     }
 }
+
+/// Falling back to the verifier would be correct, but much slower.
+#[test]
+fn fast_path_handles_nulls_zeros_and_lists() {
+    let number = |value| CellValue::I64Cell(I64Cell { value });
+    let text = |value: &str| {
+        let value = value.to_owned();
+        CellValue::StringCell(StringCell { value })
+    };
+    let list = |values: Vec<CellValue>| {
+        let elements = values.into_iter().map(|value| Cell { value }).collect();
+        CellValue::ListCell(ListCell { elements })
+    };
+    let handle = SubscriptionHandle {
+        name: "s".to_owned(),
+        generation: 1,
+    };
+    let rows = [
+        vec![number(7), text("seven"), list(vec![text("a"), text("b")])],
+        vec![number(0), CellValue::NullCell, list(vec![])],
+        vec![CellValue::NullCell, text(""), CellValue::RedactedCell],
+    ];
+    let bytes = encode_rows(&handle, &Dialect::default(), Some(&[text("key")]), &rows);
+    let frame = Frame::copy_from(&bytes.unwrap_or_default());
+    let fast = match decode_server(&frame).map(|message| message.body) {
+        Ok(ServerBody::SubscriptionRows(rows)) => rows.took_fast_path().then(|| rows.row_count()),
+        _ => None,
+    };
+    assert_eq!(fast, Some(3));
+}
