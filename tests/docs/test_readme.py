@@ -53,10 +53,29 @@ def test_nothing_installs_the_package_by_name() -> None:
 
 #: Guarantees that the documentation may mention only to deny them.
 PROMISE = re.compile(
-    r"exactly[- ]once|deliver\w* (every|all) row|roll(s|ed)? back|undo(es|ne)?\b"
-    r"|surviv\w+|guaranteed\b|resum\w+ from a position"
+    r"\b(exactly[- ]once|deliver\w* (every|all) rows?|roll(s|ed)? back|undo(es|ne)?"
+    r"|survive[sd]?(?! an exception)|guaranteed|resum\w+ from a position)\b",
+    re.I,
 )
-DENIAL = re.compile(r"\b(no|not|never|neither|none|nor|nothing|cannot|without)\b", re.I)
+
+#: The words that must come directly before such a guarantee.
+DENIAL = re.compile(r"\b(not|never|cannot|no)( be| deliver\w*)? $", re.I)
+
+#: Rule B-2, which is no guarantee.
+RELEASE = "Release every object exactly once"
+
+
+def find_promises(text: str) -> list[str]:
+    """Return the guarantees in a text that are not denied, with the words before them."""
+    text = re.sub(r"[\s*#]+", " ", text).replace(RELEASE, "")
+    return [
+        text[max(0, match.start() - 60) : match.end()]
+        for match in PROMISE.finditer(text)
+        if not DENIAL.search(text[: match.start()])
+    ]
+
+
+DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 
 
 def texts(root: Path) -> Iterator[tuple[str, str]]:
@@ -64,11 +83,9 @@ def texts(root: Path) -> Iterator[tuple[str, str]]:
     for page in PAGES:
         if "recipes" not in page:  # Recipes describe the application's guarantees.
             yield page, (root / page).read_text(encoding="utf-8")
-    for path in sorted((root / "nervix_ffi").glob("[a-z]*.py")):
+    for path in sorted((root / "nervix_ffi").rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-            if isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef)) and (
-                said := ast.get_docstring(node)
-            ):
+            if isinstance(node, DOCUMENTED) and (said := ast.get_docstring(node)):
                 yield path.name, said
     for path in sorted((root / "include").glob("*.h")):
         for comment in re.findall(r"/\*(.*?)\*/", path.read_text(encoding="utf-8"), re.S):
@@ -77,10 +94,18 @@ def texts(root: Path) -> Iterator[tuple[str, str]]:
 
 @pytest.mark.rule("N-1", "N-2", "N-3", "N-4", "N-5", "N-6", "N-7", "N-8")
 def test_no_unsupported_guarantees(root: Path) -> None:
-    seen = 0
-    for name, text in texts(root):
-        for sentence in re.split(r"(?<=[.;:!?])\s+", re.sub(r"\s+[*#]?\s*", " ", text)):
-            if PROMISE.search(sentence):
-                seen += 1
-                assert DENIAL.search(sentence), f"{name}: {sentence}"
-    assert seen >= 4, "the pattern no longer matches the documented guarantees"
+    assert [(name, found) for name, text in texts(root) for found in find_promises(text)] == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Rows are delivered exactly once, without any setup.",
+        "With no extra code, a subscription survives a lost connection.",
+        "Exactly-once delivery.",
+        "A failure is not reported, but rolled back.",
+        "Steps are not undone, and delivery is **guaranteed**.",
+    ],
+)
+def test_promise_is_found_beside_a_negation(text: str) -> None:
+    assert len(find_promises(text)) == 1

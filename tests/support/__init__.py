@@ -173,6 +173,10 @@ class BackgroundCall(Generic[T]):
         except BaseException as error:
             self._error = error
 
+    def is_running_after(self, seconds: float) -> bool:
+        self._thread.join(seconds)
+        return self._thread.is_alive()
+
     def result(self) -> T:
         self._thread.join(TIMEOUT_S)
         assert not self._thread.is_alive(), "the call did not return"

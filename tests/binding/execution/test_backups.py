@@ -133,7 +133,11 @@ def test_refused_download_keeps_existing_file(
     assert target.read_text() == "an earlier backup"
     assert caught.value.execution is not None
     # The refusal is not cached, so rerunning the execution retries the download.
-    assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None
+    outcome = caught.value.execution.run(timeout=TIMEOUT_S)
+    assert outcome.backup is not None
+    assert target.stat().st_size == outcome.backup.total_bytes
+    assert outcome.reference == caught.value.reference
+    assert count_executions(node, outcome.reference) == 1
     assert no_temp_files(target.parent, target)
 
 
@@ -351,7 +355,7 @@ def test_refused_restore_is_not_retried(
     assert calls(node, "RestoreBackup") == 1
 
 
-@pytest.mark.rule("W-3", "W-4", "W-5", "B-10")
+@pytest.mark.rule("W-3", "W-4", "W-5")
 @pytest.mark.blocking_only
 def test_restore_retries_until_outcome_is_known(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path
@@ -364,6 +368,26 @@ def test_restore_retries_until_outcome_is_known(
     outcome = restore(session, archive)
     assert outcome.completed
     assert outcome.origin is nervix_ffi.enums.Origin.RECOVERED
+
+
+@pytest.mark.rule("W-5", "B-10")
+def test_cancelled_restore_is_recovered_by_its_execution(
+    node: LoopbackNode, session: nervix_ffi.Session, archive: Path
+) -> None:
+    # The restore takes effect, its reply is lost, and the library's own retry stalls.
+    node.control("call", kind="RestoreBackup", how="reset", execute=True)
+    node.control("call", kind="RestoreBackup", hold=True, frames=1)
+    cancel = nervix_ffi.CancelToken()
+    call = BackgroundCall(lambda: restore(session, archive, cancel=cancel))
+    wait(node, held=1)
+    cancel.trigger()
+    with pytest.raises(nervix_ffi.CancelledError) as caught:
+        call.result()
+    assert caught.value.execution is not None
+    outcome = caught.value.execution.run(timeout=TIMEOUT_S)
+    assert outcome.origin is nervix_ffi.enums.Origin.RECOVERED
+    assert outcome.reference == caught.value.reference
+    assert calls(node, "RestoreBackup") == 3
 
 
 @pytest.mark.rule("W-4", "D-1")

@@ -452,6 +452,14 @@ def test_outcome_survives_abandoned_wait(node: LoopbackNode, quick: nervix_ffi.P
     assert counts(node)["frames"]["in"].get("CancelRequest", 0) == 0
 
 
+@pytest.mark.rule("B-4")
+def test_message_keeps_its_nul(session: nervix_ffi.Session, gated: nervix_ffi.Producer) -> None:
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
+    with consumer(session) as receiver:
+        receiver.next(timeout=TIMEOUT_S).reject("before\0after", timeout=TIMEOUT_S)
+    assert "before\0after" in submission.result(timeout=TIMEOUT_S, check=False).message
+
+
 # ---- credit
 
 
@@ -817,6 +825,33 @@ def test_close_waits_for_outcomes(
         0,
     )
     gated.close(timeout=TIMEOUT_S)
+
+
+@pytest.mark.rule("P-8", "B-14")
+@pytest.mark.parametrize("other_thread_closes", [False, True])
+def test_close_waits_for_batches_submitted_meanwhile(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    gated: nervix_ffi.Producer,
+    other_thread_closes: bool,
+) -> None:
+    with consumer(session, credit_batches=2) as receiver:
+        gated.submit(rows(1), timeout=TIMEOUT_S)
+        first = receiver.next(timeout=TIMEOUT_S)
+        closing = BackgroundCall(lambda: gated.close(timeout=TIMEOUT_S))
+        assert closing.is_running_after(0.2)
+        node.control("delay", kind="SubmitBatchRequest", when="after")
+        late = gated.submit(rows(2), timeout=TIMEOUT_S)
+        receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+        wait(node, held=1)
+        if other_thread_closes:
+            with pytest.raises(nervix_ffi.DeadlineError):
+                gated.close(timeout=0)
+        first.ack(timeout=TIMEOUT_S)
+        assert closing.is_running_after(0.2)
+        node.control("release")
+        closing.result()
+        assert late.result(timeout=0).completed
 
 
 @pytest.mark.rule("P-8")

@@ -378,6 +378,7 @@ def test_forbidden_requests_are_not_sent(node: LoopbackNode, session: nervix_ffi
             session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
     after = counts(node)["frames"]["in"]
+    after.pop("ListDomainsRequest", None)  # The core probes a quiet connection at any time.
     assert {
         kind: after[kind] - before.get(kind, 0)
         for kind in after

@@ -208,10 +208,8 @@ def test_damaged_files_send_only_what_pyarrow_reads(suffix: str, data: st.DataOb
         expected = read_with_pyarrow(bytes(content), suffix)
         for actual, row in zip(sent, expected[: len(sent)], strict=True):
             for name in row.keys() & actual.keys():
-                assert row[name] in (
-                    actual[name],
-                    type(row[name]) is Decimal and Decimal(actual[name]),
-                )
+                value = Decimal(actual[name]) if type(row[name]) is Decimal else actual[name]
+                assert value == row[name]
 
 
 NULLS = pa.ListArray.from_arrays(

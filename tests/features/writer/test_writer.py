@@ -11,6 +11,7 @@ import logging
 import os
 import sys
 import threading
+import time
 import warnings
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -63,6 +64,20 @@ def test_batch_is_sent_when_full_or_after_linger(node):
     assert writer.stats() == WriterStats(completed=5)
     with pytest.raises(errors.ClosedError):
         writer.write({"id": 6})
+
+
+@pytest.mark.usefixtures("each_api")
+def test_row_waits_for_the_linger_time(node):
+    with (
+        connect(node) as session,
+        session.open_producer("quick") as producer,
+        session.subscribe("quiet") as arrived,
+    ):
+        writer = producer.writer(linger=0.5)
+        start = time.monotonic()
+        writer.write({"id": 0})
+        arrived.next(timeout=TIMEOUT_S)
+        assert time.monotonic() - start > 0.45  # A lower bound also holds on a busy machine.
 
 
 @pytest.mark.usefixtures("each_api")

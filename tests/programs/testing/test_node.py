@@ -261,7 +261,7 @@ def test_counts_filtered_by_reference(node: LoopbackNode, session: Session) -> N
         assert counts["executed"] == {second: 1}
         assert [entry["ended"] for entry in counts["sessions"]["list"]] == [None]
         assert counts["sessions"]["opened"] == 2
-    assert counts["frames"] == node.counts()["frames"]
+        assert counts["frames"]["in"]["CommandRequest"] == 3
     assert {first, second} <= node.counts()["executed"].keys()
     with pytest.raises(LoopbackError, match="references"):
         node.control("counts", references=second)
