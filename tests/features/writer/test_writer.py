@@ -252,8 +252,8 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
     }
 
     def numbers(first):
-        for number in range(first, count, 8):
-            if number // 8 == 30 * first:
+        for number in range(first + 8, count, 8):
+            if number // 8 == 30 * first + 1:
                 when = "before" if first % 2 else "after"
                 node.control("cut", direction="in", kind=SUBMIT, when=when, how="abort")
             yield number
@@ -267,6 +267,9 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
         start = threading.Barrier(8)
         with node.connect() as other, other.open_producer("quick") as producer:
             with producer.writer(**options) as writer, ThreadPoolExecutor(8) as pool:
+                # These complete before the first cut. The cuts may hit all the others.
+                receipts.update({number: writer.write({"id": number}) for number in range(8)})
+                writer.flush(timeout=TIMEOUT_S)
                 list(pool.map(write, range(8)))
             return writer.stats()
 
@@ -280,6 +283,8 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
             other.open_producer("quick") as producer,
             producer.writer(**options) as writer,
         ):
+            receipts.update({number: await writer.write({"id": number}) for number in range(8)})
+            await writer.flush(timeout=TIMEOUT_S)
             await asyncio.gather(*map(write, range(8)))
         return writer.stats()
 
