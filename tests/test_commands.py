@@ -55,6 +55,7 @@ def test_program_runs(name: str, last_line: str, tmp_path: Path) -> None:
     assert result.stdout.splitlines()[-1].startswith(last_line)
 
 
+@pytest.mark.integration  # The fixtures of those folders import their packages.
 def test_every_test_file_is_collected() -> None:
     collected = set()
     for command in find_commands("pytest"):
