@@ -328,6 +328,7 @@ class ProducerMachine(Machine):
 
 
 @pytest.mark.rule("SM-5", "P-4", "P-5", "P-6", "P-7", "P-8", "B-14", "N-7")
+@pytest.mark.hypothesis
 def test_producer_model() -> None:
     run_state_machine_as_test(
         ProducerMachine,
@@ -601,6 +602,7 @@ class ConsumerMachine(Machine):
 
 
 @pytest.mark.rule("EC-2", "EC-4", "EC-5", "EC-6", "B-15", "B-16", "N-6")
+@pytest.mark.hypothesis
 def test_consumer_model() -> None:
     run_state_machine_as_test(
         ConsumerMachine,

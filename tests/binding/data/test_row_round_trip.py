@@ -7,6 +7,7 @@ from dataclasses import make_dataclass
 from typing import Any, NamedTuple, TypedDict
 
 import pydantic
+import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
@@ -64,6 +65,7 @@ METHODS: list[Callable[[Producer, list[Any]], object]] = [
 ]
 
 
+@pytest.mark.hypothesis
 def test_rows_survive_every_method_and_model() -> None:
     schema = Schema(", ".join(f"{name} {kind}" for name, kind, _, _ in FIELDS))
     graph = f"""CREATE UNPACED DOMAIN lab; USE lab; {schema.create_statement("row")}
