@@ -215,7 +215,8 @@ def test_uncertain_command_is_reported_and_recovered(
     with connect(node, request_timeout=REQUEST_TIMEOUT_S, retry_timeout=RETRY_TIMEOUT_S) as session:
         execution = session.prepare(CREATE)
         error = scenario(node, execution)
-        assert type(error) is ERROR_CLASSES[kind]
+        is_final = scenario is retry_refused
+        assert type(error) is (nervix_ffi.MalformedRequest if is_final else ERROR_CLASSES[kind])
         assert (error.reference, error.execution) == (execution.reference, execution)
         assert not isinstance(error, nervix_ffi.CommandFailed)
         message = str(error)

@@ -118,7 +118,7 @@ pub(super) struct Execution {
     pub(super) released: bool,
     /// The server rejected the frame as malformed or oversized; do not retry automatically (T-6).
     pub(super) malformed: bool,
-    /// Why it was rejected so, if no call was waiting. The next call reports this and sends nothing.
+    /// A `Failure::Malformed` that no call waited for. The next call reports it and sends nothing.
     pub(super) unreported_defect: Option<String>,
     /// Set if the host abandoned this BEGIN's transaction. Holds entropy for the REVERT's
     /// reference.

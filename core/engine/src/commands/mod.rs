@@ -321,14 +321,15 @@ impl Commands {
 
     /// Ends all calls of a command that did not get its own outcome.
     fn fail(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId, failure: Failure) {
-        match self
-            .executions
-            .get(&id)
-            .map(|execution| execution.report(failure))
-        {
-            Some(Ok(outcome)) => self.settle(cx, id, outcome),
-            Some(Err(error)) => self.finish_all(cx, id, &Err(error)),
-            None => {}
+        let Some(execution) = self.executions.get_mut(&id) else {
+            return;
+        };
+        if let (Failure::Malformed(reason), false) = (&failure, self.queue.contains_execution(id)) {
+            execution.unreported_defect = Some(reason.clone());
+        }
+        match execution.report(failure) {
+            Ok(outcome) => self.settle(cx, id, outcome),
+            Err(error) => self.finish_all(cx, id, &Err(error)),
         }
     }
 

@@ -116,9 +116,6 @@ impl Commands {
                 if let Some(execution) = self.executions.get_mut(&id) {
                     execution.cause = Some((loss.kind, loss.reason.to_owned()));
                     execution.malformed = loss.malformed;
-                    if loss.malformed && !self.queue.contains_execution(id) {
-                        execution.unreported_defect = Some(loss.reason.to_owned());
-                    }
                     // Only a command's effect outlives its exchange.
                     if execution.effect().is_none() {
                         execution.attempts.refuse();

@@ -304,6 +304,19 @@ fn invalid_retry_is_uncertain_and_malformed() {
     }
 }
 
+// rule: C-8
+#[test]
+fn invalid_request_is_reported_to_the_next_call() {
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.expect_command(conn);
+    harness.stop(call, nervix_engine::Stop::Deadline);
+    harness.fails(call, ErrorKind::Deadline);
+    harness.reply(conn, id, rejected(RequestRejection::InvalidRequest));
+    let retry = harness.call(nervix_engine::Call::Execute(execution));
+    harness.fails(retry, ErrorKind::Rejected);
+}
+
 // rule: C-8, C-7
 #[test]
 fn truncation_preserves_advice() {
