@@ -39,7 +39,7 @@ from nervix_ffi._results.clock_events import (
 )
 from nervix_ffi._results.events import Event, Gap, Rows, SubscriptionEnded
 from nervix_ffi._results.outcome import Outcome
-from nervix_ffi._results.submission import RowCounts, SubmissionOutcome
+from nervix_ffi._results.submission import FailedRows, RowCounts, SubmissionOutcome
 from nervix_ffi._sync.clock import Clock, ClockReading
 from nervix_ffi._sync.consumer import Consumer, Delivery
 from nervix_ffi._sync.execution import Execution
@@ -51,7 +51,6 @@ from nervix_ffi._sync.subscription import Subscription
 from nervix_ffi._sync.transaction import Transaction
 from nervix_ffi._util import publish as _publish
 from nervix_ffi._util.times import Duration, Timestamp
-from nervix_ffi._writer.results import FailedRows
 from nervix_ffi._writer.sync import Receipt, Writer
 from nervix_ffi.errors import (
     BatchFailed,

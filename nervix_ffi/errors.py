@@ -12,8 +12,7 @@ if TYPE_CHECKING:
     from nervix_ffi import Submission, aio
     from nervix_ffi._load.result import LoadResult
     from nervix_ffi._results.outcome import Outcome, TransactionStatus
-    from nervix_ffi._results.submission import SubmissionOutcome
-    from nervix_ffi._writer.results import FailedRows
+    from nervix_ffi._results.submission import FailedRows, SubmissionOutcome
 
 
 class Error(Exception):
@@ -273,9 +272,10 @@ class BatchFailed(Error):
 
     Flushing or closing a producer raises this once for the failures that it waited for, and for
     earlier ones that were not reported. ``Producer.load`` raises it with ``load_result``.
+    The subclass is that of the least certain batch, so NotAdmitted means that none had an effect.
 
     Attributes:
-        outcome: The outcome of the first failed batch.
+        outcome: The least certain outcome: unknown, or else failed, or else not admitted.
         count: The number of failed batches.
         submissions: The first 100 of them.
         failed_rows: Their rows and outcomes, which a writer sets instead of ``submissions``.
@@ -299,7 +299,7 @@ class BatchFailed(Error):
         return (
             str(self.outcome)
             if self.count == 1
-            else f"{self.count} batches failed. The first: {self.outcome}"
+            else f"{self.count} batches failed. The least certain: {self.outcome}"
         )
 
 

@@ -27,9 +27,8 @@ from nervix_ffi._results.outcome import (
     StatePage,
     TransactionStatus,
 )
-from nervix_ffi._results.submission import AckPolicy, Grant
+from nervix_ffi._results.submission import AckPolicy, Grant, WriterStats
 from nervix_ffi._util import publish as _publish
-from nervix_ffi._writer.results import WriterStats
 
 __all__ = [
     "AckPolicy",

@@ -22,7 +22,13 @@ from nervix_ffi._native.library import ffi, official
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner, address_of
-from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission_outcome
+from nervix_ffi._results.submission import (
+    RowCounts,
+    SubmissionOutcome,
+    least_certain,
+    read_submission_outcome,
+    status_of,
+)
 from nervix_ffi.enums import ErrorKind, SubmissionResult, SubmissionUncertainty
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 
@@ -106,12 +112,13 @@ class _Failures:
 
     counts: RowCounts = field(default_factory=RowCounts)
     listed: tuple[_Batch, ...] = ()
-    #: An example, in case all the listed ones are dismissed.
-    latest: _Batch | None = None
+    #: The latest of each kind, to stand for those that are only counted.
+    latest: dict[str, _Batch] = field(default_factory=dict)
 
     def add(self, batch: _Batch, outcome: SubmissionOutcome) -> _Failures:
         listed = (*self.listed, batch)[:MAX_LISTED]
-        return _Failures(self.counts + RowCounts._of(outcome, 1), listed, batch)
+        latest = {**self.latest, status_of(outcome): batch}
+        return _Failures(self.counts + RowCounts._of(outcome, 1), listed, latest)
 
     def remove(self, batch: _Batch) -> _Failures:
         listed = tuple(other for other in self.listed if other is not batch)
@@ -393,6 +400,11 @@ def nxx_submission_failure(
 
 
 @replacement
+def nxx_submission_ipc(submission: CData, ipc: CData, ipc_len: CData) -> bool:
+    return False
+
+
+@replacement
 def nxx_submission_dismiss(submission: CData) -> None:
     batch: _Batch = _get(submission)
     if not batch.ledger.inherited:
@@ -450,7 +462,7 @@ def nxx_group_close(pointer: CData) -> CData:
 
 
 @replacement
-def nxx_ledger_flush(pointer: CData, out: CData) -> CData:
+def nxx_ledger_flush(pointer: CData, group: CData, closes: bool, out: CData) -> CData:
     ledger: _Ledger = _get(pointer)
     with ledger.lock:
         flush = _Flush(ledger, ledger.last_identity)
@@ -470,7 +482,7 @@ def nxx_flush_wait(pointer: CData, token: CData) -> CData:
 
 
 @replacement
-def nxx_flush_read(pointer: CData, total: CData) -> CData:
+def nxx_flush_read(pointer: CData, total: CData, example: CData) -> CData:
     flush: _Flush = _get(pointer)
     ledger = flush.ledger
     with ledger.lock:
@@ -478,8 +490,10 @@ def nxx_flush_read(pointer: CData, total: CData) -> CData:
         failures = ledger.flushes[flush]
         ledger.flushes[flush] = later
         flush.read_at = ledger.last_failure
-    example = [failures.latest] if failures and failures.latest else []
-    flush.listed = sorted(failures.listed, key=lambda batch: batch.identity) or example
+    flush.listed = sorted(failures.listed, key=lambda batch: batch.identity)
+    counted = [batch for kind, batch in failures.latest.items() if getattr(failures.counts, kind)]
+    if batches := {b.outcome: b for b in [*flush.listed, *counted] if b.outcome is not None}:
+        _put(example, batches[least_certain(batches)])
     total[0] = len(failures)
     return NULL
 

@@ -16,7 +16,7 @@ from nervix_ffi._load.sync_reader import BatchReader
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.log import logger
-from nervix_ffi._results.submission import batch_error
+from nervix_ffi._results.submission import batch_error, least_certain
 from nervix_ffi._sync.concurrency import call_back, check_callback, to_thread
 from nervix_ffi._sync.in_flight import InFlight
 from nervix_ffi.errors import DataError, Error, InvalidArgumentError
@@ -93,7 +93,7 @@ def load(
         result = record.result(reader.position)
         if not (check and (failures := record.failures())):
             return result
-        failure = batch_error(failures[0], count=len(failures))
+        failure = batch_error(least_certain(failures), count=len(failures))
         failure.load_result = result
     except BaseException as error:
         _interrupt_load(producer, error, record, batches, reader, deadline)

@@ -99,6 +99,11 @@ class Deadline:
         if self.remaining() == 0:
             raise DeadlineError(f"timeout: {consequence}")
 
+    def check_token(self, consequence: str) -> None:
+        """Like ``check``, but only for the token: a timeout of 0 limits nothing but waiting."""
+        if self.cancel is not None:
+            Deadline(None, self.cancel).check(consequence)
+
     def remaining(self) -> float:
         """Return the seconds left: 0 after the deadline, and infinity without one."""
         if self.expires_at == math.inf:

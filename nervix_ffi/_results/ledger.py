@@ -7,27 +7,63 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from nervix_ffi._data.batch import Batch
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import call_with_outputs, check
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
-from nervix_ffi._results.submission import RowCounts, read_submission
+from nervix_ffi._results.submission import (
+    FailedRows,
+    RowCounts,
+    SubmissionOutcome,
+    read_submission,
+)
 from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
+    from nervix_ffi._data.schema import Schema
     from nervix_ffi._ffi import CData
 
 
 def _submission_owner() -> Owner:
     return Owner("nxx_submission", lib.nxx_submission_free)
+
+
+class Scope(Protocol):
+    """What a flush answers for: a whole ledger, or one of its writers."""
+
+    def begin_flush(self, *, closes: bool = False) -> CData:
+        """End the linger time, and create a flush. It ``closes`` writers to all other rows."""
+
+    def is_delivering(self) -> bool:
+        """Return whether the caller runs inside a writer's callback or warning."""
+
+    def deliver(self) -> None:
+        """Run the callbacks and warnings that are due."""
+
+    def watch(self) -> None:
+        """Deliver between the user's calls too. Only an event loop can."""
+
+
+class WriterScope(Scope, Protocol):
+    """The part of a writer that its ledger keeps."""
+
+    def give_up(self) -> None:
+        """Fail every row that has no outcome, and refuse further ones."""
+
+    def release(self) -> bool:
+        """Give up, and warn about what is left. Return whether all failures were delivered."""
+
+    def report(self, event: str) -> None:
+        """If rows are pending or have failed unreported, give up and warn."""
 
 
 class Ledger:
@@ -41,6 +77,8 @@ class Ledger:
         encoded = name.encode()
         check(lib.nxx_producer_ledger(producer.pointer, encoded, len(encoded), ledger.address))
         self.pointer = ledger.pointer
+        #: The open writers, and closed ones with undelivered failures, by ID.
+        self.writers: dict[int, WriterScope] = {}
         self._pid = os.getpid()
 
     @property
@@ -63,46 +101,103 @@ class Ledger:
             identity = lib.nxx_submission_identity(owner.pointer)
             yield owner.pointer
 
-    def begin_flush(self) -> CData:
-        """Create a flush, which collects the unreported failures and all that follow."""
-        flush = Owner("nxx_flush", lib.nxx_flush_free)
-        check(lib.nxx_ledger_flush(self.pointer, flush.address))
-        return flush.pointer
+    def begin_flush(self, *, closes: bool = False) -> CData:
+        """Create a flush of all batches and writers."""
+        return begin_flush(self.pointer, NULL, closes)
 
     def handle(self, pointer: CData) -> Handle:
         """Return a handle for waiting on a submission, a group or a flush."""
         return Handle("producer", pointer, self.log)
 
-    def read_log(self) -> None:
-        """Deliver the warnings that the core has recorded."""
-        if (log := self.log) is not None:
-            log.read()
+    def is_delivering(self) -> bool:
+        """Return whether the caller runs inside a writer's callback or warning."""
+        return any(writer.is_delivering() for writer in self.writers.copy().values())
+
+    def deliver(self) -> None:
+        """Run the callbacks and warnings that are due. Idle writers cost nothing."""
+        self._read_log()
+        failing = 0
+        while self.writers and (failing := lib.nxx_ledger_failing(self.pointer, failing)):
+            if (writer := self.writers.get(failing)) is not None:
+                writer.deliver()
+
+    def watch(self) -> None:
+        """Have the running event loop, if any, deliver the writers' failures."""
+        for writer in self.writers.copy().values():
+            writer.watch()
+
+    def release_writer(self, key: int) -> None:
+        """Stop sending a writer's rows and warn about what is left. Never waits."""
+        if (writer := self.writers.get(key)) is not None and writer.release():
+            self.writers.pop(key, None)
 
     def start_flush(self) -> None:
-        """Do nothing: submitted batches are sent without delay."""
+        """Send the writers' rows now."""
+        with suppress(Error):
+            self.begin_flush()
 
     def wait(self, deadline: Deadline) -> None:
-        """Block until the batches in flight have their outcomes."""
-        wait(self.handle(self.begin_flush()), lib.nxx_flush_wait, deadline, TOKEN)
+        """Block until every batch has its outcome, and those that callbacks submit too."""
+        for _ in range(2):
+            flush = self.handle(self.begin_flush())
+            wait(flush, lib.nxx_flush_wait, deadline, TOKEN, between=self.deliver)
 
     def report(self, event: str) -> None:
-        """Warn about every batch that is not known to be completed, if there is one."""
+        """Warn about every row and batch that is not known to be completed, if there is one."""
+        with ExitStack() as reports:  # Neither Ctrl-C nor a failing callback skips a report.
+            reports.callback(self.report_batches, event)
+            for writer in reversed(self.writers.copy().values()):
+                reports.callback(writer.report, event)
+
+    def report_batches(self, event: str) -> None:
+        """Warn about the submitted batches that are not known to be completed."""
         encoded = f"{event} with unfinished batches".encode()
         with suppress(Error):  # After a fork, the batches belong to the parent.
             check(lib.nxx_ledger_report(self.pointer, encoded, len(encoded)))
-        self.read_log()
+        self._read_log()
+
+    def _read_log(self) -> None:
+        if (log := self.log) is not None:
+            log.read()
 
 
-def read_failures(flush: CData) -> tuple[int, list[CData]]:
-    """Return the number of failures that a flush has collected, and the first of them."""
-    (total,) = call_with_outputs(lib.nxx_flush_read, flush, out="uint64_t")
+def begin_flush(ledger: CData, group: CData, closes: bool) -> CData:
+    """Create a flush, which collects the unreported failures and all that follow."""
+    flush = Owner("nxx_flush", lib.nxx_flush_free)
+    check(lib.nxx_ledger_flush(ledger, group, closes, flush.address))
+    return flush.pointer
+
+
+def read_failures(flush: CData) -> tuple[SubmissionOutcome, int, list[CData]] | None:
+    """Return the least certain of a flush's failures, their number, and the first of them."""
+    total = ffi.new("uint64_t *")
+    example = _submission_owner()
+    check(lib.nxx_flush_read(flush, total, example.address))
+    if not example or (outcome := read_submission(example.pointer)) is None:
+        return None
     listed = []
     for index in count():
         submission = _submission_owner()
         if not lib.nxx_flush_failure(flush, index, submission.address):
             break
         listed.append(submission.pointer)
-    return total, listed
+    return outcome, total[0], listed or [example.pointer]
+
+
+def read_failed_rows(schema: Schema, submission: CData) -> FailedRows | None:
+    """Copy the rows and the outcome of a failed batch, if it is a writer's."""
+    content = call_with_outputs(lib.nxx_submission_ipc, submission, out="bytes")
+    if content is None or (outcome := read_submission(submission)) is None:
+        return None
+    batch = Owner("nx_batch", lib.nx_batch_release)
+    check(lib.nxx_batch_from_ipc(schema._native, content[0], len(content[0]), batch.address))
+    return FailedRows(Batch(schema, batch.pointer).rows(), outcome)
+
+
+def count_rows(group: CData) -> list[int]:
+    """Return a group's rows, in the order of ``WriterStats``."""
+    counts: list[int] = call_with_outputs(lib.nxx_group_rows, group, out=" ".join(["uint64_t"] * 5))
+    return counts
 
 
 class Group:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.library import lib
@@ -154,6 +154,45 @@ class RowCounts:
         return RowCounts(**{status_of(outcome): rows})
 
 
+@dataclass(frozen=True)
+class WriterStats(RowCounts):
+    """The row counts of a writer. Every row that ``write`` accepted is in exactly one of them.
+
+    >>> with session.open_producer("till") as producer:
+    ...     producer.writer().stats()
+    WriterStats(completed=0, not_admitted=0, failed=0, unknown=0, pending=0)
+
+    Attributes:
+        pending: Rows that are buffered or in flight.
+    """
+
+    pending: int = 0
+
+    def __str__(self) -> str:
+        return f"{super().__str__()}, {self.pending} pending"
+
+
+@dataclass(frozen=True)
+class FailedRows:
+    """The rows of a writer's batch that was not completed (guide: "Single events").
+
+    >>> failures: list[nervix_ffi.FailedRows] = []
+    >>> with session.open_producer("till") as producer:
+    ...     writer = producer.writer(on_failure=failures.append)
+    ...     receipt = writer.write({"item": "lamp", "cents": 4200})
+    >>> [row for failure in failures for row in failure.rows]
+    []
+
+    Attributes:
+        rows: One dict per row, with the values as they were converted for sending.
+        outcome: Whether the rows were not admitted, failed in the graph, or are unknown.
+    """
+
+    rows: list[dict[str, Any]] = field(repr=False)  # They may hold SENSITIVE values.
+    outcome: SubmissionOutcome
+
+
+#: From the most certain to the least.
 _FAILURES: dict[int, type[BatchFailed]] = {
     SubmissionResult.NOT_ADMITTED: NotAdmitted,
     SubmissionResult.PROCESSING_FAILED: ProcessingFailed,
@@ -161,10 +200,16 @@ _FAILURES: dict[int, type[BatchFailed]] = {
 }
 
 
+def least_certain(failures: Iterable[SubmissionOutcome]) -> SubmissionOutcome:
+    """Return the first of the outcomes that leave the most doubt about their effects."""
+    doubt = {result: rank for rank, result in enumerate(_FAILURES)}
+    return max(failures, key=lambda outcome: doubt.get(outcome.result, len(doubt)))
+
+
 def batch_error(
     outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1
 ) -> BatchFailed:
-    """Build the exception for ``count`` failed batches from the outcome of the first."""
+    """Build the exception for ``count`` failed batches from the least certain outcome."""
     return _FAILURES.get(outcome.result, BatchFailed)(outcome, submissions, count)
 
 

@@ -15,7 +15,7 @@ from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.wait import wait
-from nervix_ffi._results.ledger import Ledger, read_failures
+from nervix_ffi._results.ledger import Ledger, Scope, read_failed_rows, read_failures
 from nervix_ffi._results.submission import SubmissionOutcome, batch_error, read_submission
 from nervix_ffi._sync.concurrency import (
     convert,
@@ -25,7 +25,6 @@ from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._writer.sync import Writer
-from nervix_ffi._writer.sync_reporter import Flush, take_failures
 from nervix_ffi.enums import Admission, EndpointState
 from nervix_ffi.errors import (
     BatchFailed,
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
     from nervix_ffi._load.options import ReadOptions
     from nervix_ffi._load.result import LoadResult, LoadSource, Resend
-    from nervix_ffi._writer.results import FailedRows
+    from nervix_ffi._results.submission import FailedRows
 
 
 class Producer(Endpoint):
@@ -65,7 +64,6 @@ class Producer(Endpoint):
     ) -> None:
         super().__init__(session, domain, name, pointer, reopen=reopen)
         self._ledger = Ledger(self._handle, printable_name(f"{domain}.{name}"))
-        self._writers: set[Writer] = set()
         self._finalizer = shutdown.exit_flush.track(self, self._ledger)
 
     def __enter__(self) -> Producer:
@@ -107,8 +105,7 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         submission = self._start(data, cast, timeout, cancel)
-        if shutdown.exit_flush.started:
-            shutdown.exit_flush.finish(self._ledger)
+        self._finish_at_exit()
         return submission
 
     def send(
@@ -175,7 +172,7 @@ class Producer(Endpoint):
         """
         if self.state == EndpointState.CLOSED:
             raise ClosedError("the producer was closed")
-        writer = Writer(
+        return Writer(
             self,
             linger=linger,
             batch_rows=batch_rows,
@@ -184,8 +181,6 @@ class Producer(Endpoint):
             cast=cast,
             on_failure=on_failure,
         )
-        self._writers.add(writer)
-        return writer
 
     def load(
         self,
@@ -319,6 +314,8 @@ class Producer(Endpoint):
     def flush(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
         """Wait for the outcome of every batch submitted and every row written so far.
 
+        This is a checkpoint: it also waits for the rows that ``on_failure`` writes again meanwhile.
+
         Args:
             timeout: Seconds to wait. None waits forever.
             cancel: A token that ends the wait.
@@ -328,19 +325,14 @@ class Producer(Endpoint):
                 ``result`` nor another flush has reported it.
             DeadlineError: The timeout expired. The batches stay in flight.
         """
-        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
-        flush = self._ledger.begin_flush()
-        writers = self._flush_writers()
-        for writer, rows in writers.items():
-            writer._drain_for_producer(rows, deadline)
-        self._wait(flush, lib.nxx_flush_wait, deadline, TOKEN)
-        self._raise_failures(flush, writers)
+        self._flush(self._ledger, Deadline(timeout, cancel, MIN_WAIT_S))
 
     def close(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
         """Flush and close the producer (Client manual, P-8). It is safe to close it again.
 
         If the wait ends early, closing continues in the background and batches that the ingestor
-        has not admitted are no longer sent. They are logged and stay in ``pending``.
+        has not admitted are no longer sent. They are logged and stay in ``pending``. Inside a
+        writer's ``on_failure``, as from a signal handler, it does so without waiting.
 
         Args:
             timeout: Seconds to wait. None waits forever.
@@ -354,21 +346,19 @@ class Producer(Endpoint):
         if self._ledger.is_inherited:  # Its batches belong to the parent process.
             self._handle.close()
             return
-        writers = self._flush_writers()
+        ledger = self._ledger
+        if ledger.is_delivering():  # It would wait for the callback that it runs in.
+            self._abort(0)
+            return
         try:
-            flush = self._ledger.begin_flush()
-            for writer, rows in writers.items():  # A callback may still write to another writer.
-                writer._drain_for_producer(rows, deadline)
-            for writer, rows in writers.items():
-                writer._close(rows, deadline)
-            self._drain(deadline)
+            flush = self._drain(ledger, deadline, closes=True)
             self._close(deadline)
-            self._drain(deadline)  # Other threads may have submitted during the flush.
+            self._drain(ledger, deadline)  # Other threads may have, during the flush.
         except BaseException as error:
             self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise
         try:
-            self._raise_failures(flush, writers)
+            self._raise_failures(flush)
         except BatchFailed:
             self._stop_reporting()
             raise
@@ -389,19 +379,18 @@ class Producer(Endpoint):
         return enum_or_int(Admission, lib.nx_producer_admission(self._handle.pointer))
 
     def _deliver(self) -> None:
-        """Deliver failure warnings, in a call that does not wait."""
-        self._ledger.read_log()
-        for writer in self._writers.copy():
-            writer._reporter.deliver()
+        """Run the callbacks and warnings that are due."""
+        self._ledger.deliver()
 
-    def _flush_writers(self) -> dict[Writer, Flush]:
-        """Begin all flushes at once, so that each answers for the rows written so far."""
-        return {writer: writer._start_flush() for writer in self._writers.copy()}
+    def _finish_at_exit(self) -> None:
+        """Flush work that was added after the exit flush. That flush covers its own callbacks."""
+        if shutdown.exit_flush.started and not self._ledger.is_delivering():
+            shutdown.exit_flush.finish(self._ledger)
 
     def _wait(
         self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
     ) -> None:
-        """Wait on a submission, a group or a flush. Closing the producer does not end the wait."""
+        """Wait on a submission or a group. Closing the producer does not end the wait."""
         handle = self._ledger.handle(pointer)
         wait(handle, function, shutdown.limit(deadline), *arguments, between=self._deliver)
 
@@ -442,51 +431,76 @@ class Producer(Endpoint):
             except ReopenRequiredError as error:
                 self._reopen_or_raise(handle, error, deadline)
 
-    def _drain(self, deadline: Deadline) -> None:
-        """Wait for the batches in flight, without reporting their failures."""
-        self._wait(self._ledger.begin_flush(), lib.nxx_flush_wait, deadline, TOKEN)
+    def _flush(self, scope: Scope, deadline: Deadline) -> None:
+        if scope.is_delivering():
+            raise RuntimeError("cannot flush a writer while it delivers a failure")
+        self._raise_failures(self._drain(scope, deadline))
+
+    def _drain(self, scope: Scope, deadline: Deadline, *, closes: bool = False) -> CData:
+        """Wait for the batches so far, and return the flush that has their failures."""
+        flush = scope.begin_flush(closes=closes)
+        handle = self._ledger.handle(flush)
+        try:
+            scope.watch()
+            scope.deliver()
+            limit = shutdown.limit(deadline)
+            wait(handle, lib.nxx_flush_wait, limit, TOKEN, between=scope.deliver)
+        finally:
+            handle.log = None  # A traceback must not keep the session connected.
+        if closes:  # A callback may have submitted a batch, or a log handler written a row.
+            self._drain(scope, deadline)
+        return flush
+
+    def _give_up(self, scope: Scope, keys: list[int], seconds: float) -> None:
+        """Flush briefly, then fail and report what is left in the writers with these IDs."""
+        writers = list(filter(None, map(self._ledger.writers.get, keys)))
+        can_wait = not scope.is_delivering()
+        try:
+            try:
+                if can_wait:
+                    with suppress(Error):
+                        self._drain(scope, Deadline(seconds, None), closes=True)
+            finally:
+                for writer in writers:
+                    writer.give_up()
+                deadline = Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S if can_wait else 0, None)
+                for writer in writers:
+                    with suppress(Error):  # Only a slow on_failure can delay this.
+                        self._drain(writer, deadline)
+        finally:
+            for key in keys:
+                self._ledger.release_writer(key)
 
     def _abort(self, seconds: float) -> None:
         """Flush briefly, close and log what is left, while another exception propagates."""
-        deadline = Deadline(seconds, None)
         try:
-            for writer in self._writers.copy():
-                writer._reporter.start_flush()  # One slow writer must not use up the others' time.
-            for writer in self._writers.copy():
-                writer._abort(deadline)
-            with suppress(Error):
-                self._drain(deadline)
+            self._give_up(self._ledger, list(self._ledger.writers), seconds)
         finally:
             try:
-                self._release_writers()  # Left by a second interruption.
                 with suppress(Error):
                     self._close(Deadline(0, None))
             finally:
-                self._ledger.report("was closed")
+                self._ledger.report_batches("was closed")
                 self._stop_reporting()
 
-    def _release_writers(self) -> None:
-        for writer in self._writers.copy():
-            writer._release()
-
     def _stop_reporting(self) -> None:
-        self._release_writers()
-        self._finalizer.detach()
+        for key in list(self._ledger.writers):
+            self._ledger.release_writer(key)
+        if not self._ledger.writers:  # Otherwise their callbacks still run at exit.
+            self._finalizer.detach()
         self._ledger.log = None  # It keeps the connection open.
 
-    def _raise_failures(self, flush: CData, writers: dict[Writer, Flush]) -> None:
-        """Raise one error for the producer's own failed batches and those of all its writers."""
-        count, listed = read_failures(flush)
-        submissions = [Submission(self, pointer) for pointer in listed]
-        outcomes = [submission.outcome for submission in submissions]
-        failed_rows, written_batches = take_failures(list(writers.values()))
-        count += written_batches
-        outcomes += [rows.outcome for rows in failed_rows]
-        if first := next(iter(outcomes), None):
-            error = batch_error(first, submissions, count)
-            error.failed_rows = failed_rows
-            call_atomically(lib.nxx_flush_acknowledge, flush)
-            raise error
+    def _raise_failures(self, flush: CData) -> None:
+        """Raise one error for all failures that a flush has collected."""
+        if (failures := read_failures(flush)) is None:
+            return
+        outcome, count, listed = failures
+        written = {pointer: read_failed_rows(self.schema, pointer) for pointer in listed}
+        submissions = [Submission(self, pointer) for pointer in listed if not written[pointer]]
+        error = batch_error(outcome, submissions, count)
+        error.failed_rows = tuple(filter(None, written.values()))
+        call_atomically(lib.nxx_flush_acknowledge, flush)
+        raise error
 
 
 class Submission(Uncopyable):

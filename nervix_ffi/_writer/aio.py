@@ -4,28 +4,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import IN_HANDLER
 from nervix_ffi._native.marshal import check, require
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._results.submission import SubmissionOutcome, batch_error, read_submission_outcome
+from nervix_ffi._results.submission import (
+    FailedRows,
+    SubmissionOutcome,
+    WriterStats,
+    batch_error,
+    read_submission,
+)
 from nervix_ffi._util.pickling import Uncopyable
-from nervix_ffi._util.text import printable_name
-from nervix_ffi._writer.aio_reporter import Flush, Reporter, take_failures
+from nervix_ffi._writer.aio_reporter import Reporter
 from nervix_ffi._writer.packer import RowPacker
-from nervix_ffi._writer.results import FailedRows, WriterStats
 from nervix_ffi.aio._concurrency import check_callback
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import (
     DataError,
     DeadlineError,
-    Error,
     InvalidArgumentError,
     ReopenRequiredError,
 )
@@ -80,17 +82,18 @@ class Writer(Uncopyable):
             bool(ordered),
             bool(producer._reopens),
         )
+        ledger = producer._ledger
         writer = Owner("nxx_writer", lib.nxx_writer_free)
-        check(lib.nxx_producer_writer(producer._handle.pointer, *options, writer.address))
+        arguments = producer._handle.pointer, ledger.pointer, *options, writer.address
+        check(lib.nxx_producer_writer(*arguments))
         self.producer = producer
         self._pointer = writer.pointer
         self._packer = RowPacker(producer.schema, cast, self._pointer)
         self._append = self._packer.append
-        name = printable_name(f"{producer.domain}.{producer.name}")
-        self._reporter = Reporter(name, self._pointer, producer.schema, on_failure)
+        self._reporter = Reporter(ledger, self._pointer, producer.schema, on_failure)
         #: The receipt of a recent batch. The core checks whether that batch is still open.
         self._receipt: Receipt | None = None
-        self._finalizer = shutdown.exit_flush.track(self, self._reporter)
+        ledger.writers[self._reporter.key] = self._reporter
 
     def __repr__(self) -> str:
         return f"<Writer of {self.producer!r} pending={self.stats().pending}>"
@@ -102,7 +105,7 @@ class Writer(Uncopyable):
         if kind is None:
             await self.close()
         else:
-            await self._abort(Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
+            await self._abort(shutdown.EXIT_FLUSH_TIMEOUT_S)
 
     async def write(
         self, row: RowLike, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -115,7 +118,7 @@ class Writer(Uncopyable):
         Args:
             row: A dict, a dataclass, a NamedTuple or a pydantic model.
             timeout: Seconds to wait for room. None waits as long as the backpressure lasts.
-            cancel: A token that ends the wait.
+            cancel: A token that ends the wait. Once it is triggered, every write raises.
 
         Returns:
             A receipt, whose ``result`` waits for the row's outcome. It is safe to discard.
@@ -126,6 +129,8 @@ class Writer(Uncopyable):
             ClosedError: The writer or its producer was closed.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
+        if timeout is not None or cancel is not None:
+            Deadline(timeout, cancel).check_token("the row was not written")
         receipt = self._receipt
         if receipt is not None and self._append(receipt._batch, row):
             return receipt
@@ -159,9 +164,9 @@ class Writer(Uncopyable):
         await asyncio.sleep(0)  # A loop of polls must let a callback's task run.
         try:
             if reporter.delivered == before:
-                await self._wait(self._pointer, lib.nxx_writer_wait_failure, deadline, TOKEN)
+                await self._wait(reporter.group, lib.nxx_group_wait, deadline, TOKEN)
         except DeadlineError:
-            Deadline(None, cancel).check("no failure has arrived")
+            deadline.check_token("no failure has arrived")
         reporter.deliver()
         return reporter.delivered - before
 
@@ -170,6 +175,8 @@ class Writer(Uncopyable):
     ) -> None:
         """Send the buffered rows now, and wait until every row written so far is reported.
 
+        This is a checkpoint: it also waits for the rows that ``on_failure`` writes again meanwhile.
+
         Args:
             timeout: Seconds to wait. None waits forever.
             cancel: A token that ends the wait.
@@ -177,12 +184,12 @@ class Writer(Uncopyable):
         Raises:
             BatchFailed: Rows were not completed, and ``on_failure`` did not handle them. Every
                 flush that waited for them raises, or else the next one. See its ``failed_rows``.
+                It is also raised if the rows that ``on_failure`` wrote have failed too.
             DeadlineError: The timeout expired. The rows stay buffered or in flight.
         """
         deadline = Deadline(timeout, cancel)
-        flush = self._start_flush()
-        await self._drain(flush, deadline)
-        _raise_failures(flush)
+        if not self.producer._ledger.is_inherited:
+            await self.producer._flush(self._reporter, deadline)
 
     async def close(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -191,6 +198,7 @@ class Writer(Uncopyable):
 
         If the wait ends early, buffered rows are reported as not admitted, and rows in flight as
         unknown. Without ``on_failure`` that is a warning, and ``flush`` then raises with the rows.
+        Inside ``on_failure``, as from a signal handler, it gives the rows up without waiting.
 
         Args:
             timeout: Seconds to wait. None waits forever.
@@ -201,17 +209,22 @@ class Writer(Uncopyable):
             DeadlineError: The timeout expired.
         """
         deadline = Deadline(timeout, cancel)
-        flush = self._start_flush()
+        producer = self.producer
+        if producer._ledger.is_inherited:  # Its rows belong to the parent process.
+            return
+        if self._reporter.is_delivering():  # It would wait for the callback that it runs in.
+            await self._abort(0)
+            return
         try:
-            await self._close(flush, deadline)
+            flush = await producer._drain(self._reporter, deadline, closes=True)
         except BaseException as error:
-            seconds = min(shutdown.exit_flush_timeout(error), deadline.remaining())
-            await self._abort(Deadline(seconds, None))
+            await self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise
         try:
-            _raise_failures(flush)
+            producer._raise_failures(flush)
         finally:
-            self._release()
+            self._receipt = None  # It refers back to the writer.
+            producer._ledger.release_writer(self._reporter.key)
 
     def stats(self) -> WriterStats:
         """Count the rows that were written, by state. This also works after ``close``.
@@ -228,17 +241,15 @@ class Writer(Uncopyable):
         reporter.watch()
         if not IN_HANDLER.get():
             reporter.deliver()
-        # A callback or a log handler must not wait for room that its own return would make.
-        overfill = reporter.is_delivering()
-        native = Owner("nxx_receipt", lib.nxx_receipt_free)
-        arguments = packed, len(packed), overfill, TOKEN, native.address
+        batch = ffi.new("uint64_t *")
+        native = Owner("nxx_submission", lib.nxx_submission_free)
+        arguments = packed, len(packed), reporter.cause(), TOKEN, batch, native.address
         try:
             await self._wait(self._pointer, lib.nxx_writer_write, deadline, *arguments)
         except InvalidArgumentError as error:
             raise DataError(str(error)) from None
-        receipt = self._receipt = Receipt(self, native.pointer)
-        if shutdown.exit_flush.started and not overfill:
-            shutdown.exit_flush.finish(reporter)
+        receipt = self._receipt = Receipt(self, batch[0], native.pointer)
+        self.producer._finish_at_exit()
         return receipt
 
     async def _wait(
@@ -254,62 +265,10 @@ class Writer(Uncopyable):
         finally:
             handle.log = None  # A traceback must not keep the session connected.
 
-    def _start_flush(self) -> Flush:
-        if self._reporter.is_delivering():
-            raise RuntimeError("cannot flush or close a writer while it delivers a failure")
-        return self._reporter.start_flush()
-
-    async def _drain(self, flush: Flush, deadline: Deadline) -> None:
-        self._reporter.deliver()
-        await self._wait(flush.pointer, lib.nxx_writer_flush_wait, deadline, True, TOKEN)
-
-    async def _drain_for_producer(self, flush: Flush, deadline: Deadline) -> None:
-        """Like ``_drain``, but deliver the failures of the producer's other writers too."""
-
-        def deliver() -> None:
-            self._reporter.deliver()  # If it is closed meanwhile, the producer forgets it.
-            self.producer._deliver()
-
-        deliver()
-        handle = self.producer._ledger.handle(flush.pointer)
-        await wait(handle, lib.nxx_writer_flush_wait, deadline, True, TOKEN, between=deliver)
-
-    async def _close(self, flush: Flush, deadline: Deadline) -> None:
-        await self._drain(flush, deadline)  # Meanwhile on_failure can still write.
-        lib.nxx_writer_close(self._pointer)
-        lib.nxx_writer_flush_extend(flush.pointer)
-        await self._drain(flush, deadline)
-
-    async def _abort(self, deadline: Deadline) -> None:
+    async def _abort(self, seconds: float) -> None:
         """Flush briefly and report what is left, while another exception propagates."""
-        flush = self._reporter.start_flush()
-        try:
-            with suppress(Error):
-                await self._close(flush, deadline)
-        finally:
-            lib.nxx_writer_abort(self._pointer)
-            try:
-                lib.nxx_writer_flush_extend(flush.pointer)
-                with suppress(Error):  # Only a slow on_failure can delay this.
-                    await self._drain(flush, Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
-            finally:
-                self._release()
-
-    def _release(self) -> None:
-        """Stop sending and warn about what is left. Never waits, so it cannot be cancelled."""
-        lib.nxx_writer_abort(self._pointer)
         self._receipt = None  # It refers back to the writer.
-        self.producer._writers.discard(self)
-        if self._finalizer.detach():
-            self._reporter.report("was closed")
-
-
-def _raise_failures(flush: Flush) -> None:
-    failed_rows, count = take_failures([flush])
-    if count:
-        error = batch_error(failed_rows[0].outcome, count=count)
-        error.failed_rows = failed_rows
-        raise error
+        await self.producer._give_up(self._reporter, [self._reporter.key], seconds)
 
 
 class Receipt(Uncopyable):
@@ -326,10 +285,10 @@ class Receipt(Uncopyable):
 
     __slots__ = ("_batch", "_pointer", "_writer")
 
-    def __init__(self, writer: Writer, pointer: CData) -> None:
+    def __init__(self, writer: Writer, batch: int, pointer: CData) -> None:
         self._writer = writer
         self._pointer = pointer
-        self._batch = lib.nxx_receipt_batch(pointer)
+        self._batch = batch
 
     def __repr__(self) -> str:
         return f"<Receipt {self._batch} of {self.producer.name}: {self.outcome or 'pending'}>"
@@ -355,10 +314,7 @@ class Receipt(Uncopyable):
     @property
     def outcome(self) -> SubmissionOutcome | None:
         """The outcome, or None if it has not arrived. Never waits."""
-        outcome = Owner("nx_submission_outcome", lib.nx_submission_outcome_free)
-        if not lib.nxx_receipt_outcome(self._pointer, outcome.address):
-            return None
-        return read_submission_outcome(outcome.pointer)
+        return read_submission(self._pointer)
 
     def done(self) -> bool:
         """Return whether the outcome has arrived. Never waits."""
@@ -384,8 +340,7 @@ class Receipt(Uncopyable):
         deadline = Deadline(timeout, cancel)
         writer = self._writer
         while (outcome := self.outcome) is None:
-            function = lib.nxx_writer_wait_batch
-            await writer._wait(writer._pointer, function, deadline, self._batch, TOKEN)
+            await writer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
         writer._reporter.deliver()
         if check and not outcome.completed:
             raise batch_error(outcome)

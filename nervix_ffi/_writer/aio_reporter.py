@@ -14,16 +14,15 @@ from nervix_ffi._native import shutdown
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._writer import sync_reporter as blocking
-from nervix_ffi._writer.sync_reporter import FailureReport, Flush, take_failures
+from nervix_ffi._writer.sync_reporter import FailureReport
 from nervix_ffi.aio._wait import watch
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
     from nervix_ffi._ffi import CData
-    from nervix_ffi._writer.results import FailedRows
+    from nervix_ffi._results.ledger import Ledger
+    from nervix_ffi._results.submission import FailedRows
     from nervix_ffi.errors import Error
-
-__all__ = ["Flush", "Reporter", "take_failures"]
 
 
 class Reporter(blocking.Reporter):
@@ -31,12 +30,12 @@ class Reporter(blocking.Reporter):
 
     def __init__(
         self,
-        name: str,
-        pointer: CData,
+        ledger: Ledger,
+        writer: CData,
         schema: Schema,
         on_failure: Callable[[FailedRows], object] | None,
     ) -> None:
-        super().__init__(name, pointer, schema, on_failure)
+        super().__init__(ledger, writer, schema, on_failure)
         self._context = copy_context()
         self._watching_loop: weakref.ref[asyncio.AbstractEventLoop] | None = None
         self._running: tuple[asyncio.Future[object], FailureReport] | None = None
@@ -46,8 +45,8 @@ class Reporter(blocking.Reporter):
         loop = weakref.ref(asyncio.get_running_loop())
         if self._watching_loop != loop and not self._is_busy():
             self._watching_loop = loop
-            handle = Handle("writer", self._pointer)
-            arguments = handle, lib.nxx_writer_wait_failure, TOKEN
+            handle = Handle("writer", self.group)
+            arguments = handle, lib.nxx_group_wait, TOKEN
             self._new_context().run(watch, *arguments, on_done=self._on_wake)
 
     def _on_wake(self, error: Error | None) -> None:
@@ -72,27 +71,27 @@ class Reporter(blocking.Reporter):
         if not self._is_busy() and (_has_running_loop() or shutdown.exit_flush.started):
             super()._deliver_next()
 
-    def _finish(self, delivery: FailureReport, result: object) -> None:
+    def _finish(self, report: FailureReport, result: object) -> None:
         if not inspect.isawaitable(result):
-            super()._finish(delivery, result)
+            super()._finish(report, result)
         elif not _has_running_loop():  # At exit.
             if inspect.iscoroutine(result):
                 result.close()
-            self._leave_unhandled(delivery, None)
+            self._leave_unhandled(report, None)
         else:
             task = asyncio.ensure_future(result)
-            self._running = task, delivery
-            task.add_done_callback(partial(self._on_task_done, delivery))
+            self._running = task, report
+            task.add_done_callback(partial(self._on_task_done, report))
 
-    def _on_task_done(self, delivery: FailureReport, task: asyncio.Future[object]) -> None:
+    def _on_task_done(self, report: FailureReport, task: asyncio.Future[object]) -> None:
         try:
-            super()._finish(delivery, task.result())
+            super()._finish(report, task.result())
         except asyncio.CancelledError:
-            self._leave_unhandled(delivery, None)
+            self._leave_unhandled(report, None)
         except Exception as error:
-            self._leave_unhandled(delivery, error)
+            self._leave_unhandled(report, error)
         finally:
-            delivery.settle(handled=False)
+            report.settle(handled=False)
             self._running = None
             self.watch()
 

@@ -11,8 +11,8 @@ from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import call_with_outputs, check
-from nervix_ffi._results.ledger import Group
+from nervix_ffi._native.marshal import check
+from nervix_ffi._results.ledger import Group, count_rows
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
@@ -66,8 +66,7 @@ class InFlight(Uncopyable, Generic[Tag]):
     @property
     def counts(self) -> RowCounts:
         """The rows of all batches whose outcome has arrived, whether or not it was returned."""
-        outputs = "uint64_t uint64_t uint64_t uint64_t"
-        return RowCounts(*call_with_outputs(lib.nxx_group_rows, self._group.pointer, out=outputs))
+        return RowCounts(*count_rows(self._group.pointer)[:-1])
 
     async def submit(
         self,

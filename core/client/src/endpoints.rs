@@ -313,14 +313,9 @@ impl Producer {
     }
 
     /// Creates a writer that sends its batches through this producer.
-    pub fn writer(&self, batching: &Batching) -> Result<Writer, Error> {
-        let endpoint = &self.endpoint;
-        Writer::new(
-            &endpoint.session,
-            endpoint.id,
-            &self.current_contract(),
-            batching,
-        )
+    pub fn writer(&self, ledger: &Arc<Ledger>, batching: &Batching) -> Result<Writer, Error> {
+        ledger.check_session(&self.endpoint.session)?;
+        Writer::new(ledger, self.endpoint.id, &self.current_contract(), batching)
     }
 
     /// Closes the producer and waits for the server to release it.

@@ -1,20 +1,19 @@
-//! Writer handles. The engine keeps the rows; these check them and wait.
-//!
-//! None of them keeps the session or the producer open, and dropping one never blocks.
+//! Writer handles. The engine keeps the rows, and a group of the ledger accounts for them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nervix_batch::{Batch, RowFormat};
+use nervix_batch::RowFormat;
 use nervix_engine::{
-    Call, CallResult, Contract, EndpointId, Engine, Error, ErrorKind, Failure, Flush, Now, Receipt,
-    Row, RowEncoder, SubmissionOutcome, WriterEvent, WriterId, WriterOptions, WriterStats,
+    Call, CallResult, Contract, EndpointId, Engine, Error, ErrorKind, Row, RowEncoder, WriterId,
+    WriterOptions,
 };
 
 use crate::cancel::Cancel;
 use crate::endpoints::batch_error;
-use crate::session::{unexpected, Released, Session};
+use crate::ledger::{Group, Ledger, Submission};
+use crate::session::unexpected;
 
 /// A batch is full at this size, unless the producer's limit is lower.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -47,27 +46,18 @@ impl RowEncoder for Encoder {
     }
 }
 
-/// Collects packed rows into batches for a producer. Thread-safe; clones share the buffer.
-#[derive(Debug, Clone)]
-pub struct Writer(Arc<Shared>);
-
+/// Collects packed rows into batches for a producer. Thread-safe. It keeps neither the session nor
+/// the producer open, and lives as long as its group.
 #[derive(Debug)]
-struct Shared {
-    session: Session,
-    id: WriterId,
+pub struct Writer {
+    group: Arc<Group>,
     encoder: Arc<Encoder>,
     max_batch_bytes: usize,
 }
 
-impl Drop for Shared {
-    fn drop(&mut self) {
-        self.session.release(Released::Writer(self.id));
-    }
-}
-
 impl Writer {
     pub(crate) fn new(
-        session: &Session,
+        ledger: &Arc<Ledger>,
         producer: EndpointId,
         contract: &Contract,
         batching: &Batching,
@@ -87,49 +77,68 @@ impl Writer {
             ordered: batching.ordered,
             reopen: batching.reopen,
         };
-        let session = session.weak_handle()?;
-        let id = session
-            .enter(|engine, now| engine.add_writer(now, producer, options, encoder.clone()))?;
-        Ok(Self(Arc::new(Shared {
-            session,
-            id,
+        let add = |engine: &mut Engine, now| {
+            engine.add_writer(now, producer, ledger.id, options, encoder.clone())
+        };
+        let group = Group {
+            id: ledger.session.enter(add)??.group,
+            ledger: Arc::clone(ledger),
+        };
+        Ok(Self {
+            group: Arc::new(group),
             encoder,
             max_batch_bytes,
-        })))
+        })
+    }
+
+    /// Returns the group that accounts for the writer's batches.
+    pub fn group(&self) -> &Arc<Group> {
+        &self.group
+    }
+
+    pub fn id(&self) -> WriterId {
+        WriterId {
+            ledger: self.group.ledger.id,
+            group: self.group.id,
+        }
     }
 
     /// The fast path of `write`: adds a row to `batch`, or returns false and does nothing.
     pub fn append(&self, batch: u64, row: &[u8]) -> bool {
-        let writer = &*self.0;
-        writer.encoder.0.check(row).is_some_and(|size| {
-            let append = |engine: &mut Engine| engine.append_row(writer.id, batch, row, size);
-            writer.session.enter_quietly(append).unwrap_or(false)
+        self.encoder.0.check(row).is_some_and(|size| {
+            let append = |engine: &mut Engine| engine.append_row(self.id(), batch, row, size);
+            (self.group.ledger.session.enter_quietly(append)).unwrap_or(false)
         })
     }
 
-    /// Waits for room and buffers a row. After an error, it was not buffered.
+    /// Waits for room, buffers a row and returns its batch. After an error, it was not buffered.
+    /// `cause` is the failure that the caller is handling, if any.
     pub fn write(
         &self,
         row: &[u8],
-        overfill: bool,
+        cause: Option<&Submission>,
         cancel: Option<&Cancel>,
-    ) -> Result<Arc<Receipt>, Error> {
+    ) -> Result<Submission, Error> {
+        let ledger = &self.group.ledger;
+        if let Some(cause) = cause {
+            ledger.check_owns(&cause.ledger)?;
+        }
         let row = Row {
             size: self.measure(row)?,
             data: Bytes::copy_from_slice(row),
-            overfill,
+            cause: cause.map(|cause| Arc::clone(&cause.ticket)),
         };
         // A stopped token ends only the wait for room.
-        match self.0.session.begin(Call::Write(self.0.id, row), cancel)? {
-            CallResult::Written(receipt) => Ok(receipt),
+        match ledger.session.begin(Call::Write(self.id(), row), cancel)? {
+            CallResult::Written(ticket) => Ok(ledger.wrap(ticket)),
             other => Err(unexpected(&other)),
         }
     }
 
     /// Checks a row, and that it fits into a batch of its own. Returns a bound on its size.
     fn measure(&self, row: &[u8]) -> Result<usize, Error> {
-        let encoder = &self.0.encoder;
-        let limit = self.0.max_batch_bytes;
+        let encoder = &self.encoder;
+        let limit = self.max_batch_bytes;
         let size = encoder.0.check(row).ok_or_else(|| {
             let reason = "the row is not a packed row of the producer's fields";
             Error::new(ErrorKind::Type, reason)
@@ -144,135 +153,20 @@ impl Writer {
         Ok(size)
     }
 
-    /// Waits for an event. One that has happened is reported even if the token has stopped.
-    pub fn wait(&self, event: WriterEvent, cancel: Option<&Cancel>) -> Result<(), Error> {
-        let call = Call::AwaitWriter(self.0.id, event);
-        match self.0.session.begin(call, cancel)? {
-            CallResult::WriterEvent => Ok(()),
-            other => Err(unexpected(&other)),
-        }
-    }
-
     /// Takes the oldest failure that no caller has taken.
-    pub fn take_failure(&self) -> Option<WriterFailure> {
-        let failure = self.enter(|engine, now, id| engine.take_failure(now, id))?;
-        Some(WriterFailure {
-            writer: self.clone(),
-            failure,
-        })
+    pub fn take_failure(&self) -> Option<Submission> {
+        let ledger = &self.group.ledger;
+        let ticket = (ledger.session).enter(|engine, now| engine.take_failure(now, self.id()));
+        let mut failure = ledger.wrap(ticket.ok()??);
+        failure.is_taken = true;
+        Some(failure)
     }
 
-    /// Ends the linger time, and returns a flush of the rows so far.
-    pub fn flush(&self) -> WriterFlush {
-        let mut flush = WriterFlush {
-            writer: self.clone(),
-            flush: Flush::default(),
-        };
-        flush.extend();
-        flush
-    }
-
-    /// Accepts no more rows. The buffered ones are still sent.
-    pub fn close(&self) {
-        self.enter(|engine, now, id| engine.close_writer(now, id));
-    }
-
-    /// Closes the writer, and fails every batch that has no outcome yet.
-    pub fn abort(&self) {
-        self.enter(|engine, now, id| engine.abort_writer(now, id));
-    }
-
-    pub fn stats(&self) -> WriterStats {
-        self.enter(|engine, _, id| engine.writer_stats(id))
-    }
-
-    /// After a fork the rows are the parent's, so the writer appears empty.
-    fn enter<R: Default>(&self, f: impl FnOnce(&mut Engine, Now, WriterId) -> R) -> R {
-        let result = self
-            .0
-            .session
-            .enter(|engine, now| f(engine, now, self.0.id));
-        result.unwrap_or_default()
-    }
-}
-
-/// A batch that was not completed. Dropping it settles it as unhandled, unless it is settled.
-#[derive(Debug)]
-pub struct WriterFailure {
-    writer: Writer,
-    failure: Arc<Failure>,
-}
-
-impl WriterFailure {
-    pub fn outcome(&self) -> &SubmissionOutcome {
-        &self.failure.outcome
-    }
-
-    pub fn rows(&self) -> Result<Batch, Error> {
-        let format = &self.writer.0.encoder.0;
-        let rows = format.join(&self.failure.rows, self.failure.count);
-        rows.map_err(batch_error)
-    }
-
-    /// Lets flushes finish. They report the failure unless it was handled.
-    pub fn settle(&self, handled: bool) {
-        let writer = &self.writer.0;
-        let failure = Arc::clone(&self.failure);
-        writer
-            .session
-            .release(Released::Failure(writer.id, failure, handled));
-    }
-}
-
-impl Drop for WriterFailure {
-    fn drop(&mut self) {
-        self.settle(false);
-    }
-}
-
-/// The rows that one flush answers for.
-#[derive(Debug)]
-pub struct WriterFlush {
-    writer: Writer,
-    flush: Flush,
-}
-
-impl WriterFlush {
-    /// Adds the rows that were written since the flush began.
-    pub fn extend(&mut self) {
-        let flush = &mut self.flush;
-        self.writer
-            .enter(|engine, now, id| engine.flush_writer(now, id, flush));
-    }
-
-    /// Waits for every outcome and, if `settled`, until every failure is settled too.
-    pub fn wait(&self, settled: bool, cancel: Option<&Cancel>) -> Result<(), Error> {
-        if self.writer.0.session.is_inherited() {
-            return Ok(());
-        }
-        let event = match settled {
-            true => WriterEvent::AllFinished(self.flush.last_batch()),
-            false => WriterEvent::AllResolved(self.flush.last_batch()),
-        };
-        self.writer.wait(event, cancel)
-    }
-
-    /// Returns the number of unhandled failures.
-    pub fn failure_count(&self) -> u64 {
-        self.flush.failures().count()
-    }
-
-    /// Returns one of the first 100 unhandled failures.
-    pub fn failure(&self, index: usize) -> Option<WriterFailure> {
-        Some(WriterFailure {
-            failure: Arc::clone(self.flush.failures().listed().nth(index)?),
-            writer: self.writer.clone(),
-        })
-    }
-
-    /// Keeps flushes that begin later from reporting the same failures.
-    pub fn acknowledge(&self) {
-        self.writer
-            .enter(|engine, _, id| engine.acknowledge_writer_flush(id, &self.flush));
+    /// Counts the failures that can be taken, and those that were neither handled nor reported.
+    /// After a fork they are the parent's, so there are none.
+    pub fn failures(&self) -> (u64, u64) {
+        let Group { ledger, id } = &*self.group;
+        let counts = ledger.enter(|ledger| (ledger.untaken(*id) as u64, ledger.unreported(*id)));
+        counts.unwrap_or_default()
     }
 }

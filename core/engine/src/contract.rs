@@ -232,6 +232,11 @@ impl Contract {
         Ok(())
     }
 
+    /// Returns `max_batch_bytes`, which never exceeds the credit.
+    pub(crate) fn batch_limit(&self) -> usize {
+        usize::try_from(self.max_batch_bytes).unwrap_or(usize::MAX)
+    }
+
     /// Compares a restored endpoint's contract with this one and returns the difference, if any.
     pub(crate) fn detect_change(&self, restored: &Contract) -> Option<ReopenReason> {
         if self.generation != restored.generation {

@@ -1,14 +1,21 @@
-//! Accounts for submitted batches on the host's behalf (P-7, B-14).
+//! Accounts for a producer's batches on the host's behalf (P-7, B-14).
 //!
-//! A batch in a ledger returns its credit as soon as its outcome arrives. The outcome goes to the
-//! batch's ticket, where any number of callers can read it. A failure also stays in the ledger
-//! until the host has seen it, unless the batch belongs to a group, whose owner collects it.
+//! A batch returns its credit as soon as its outcome arrives. The outcome goes to the batch's
+//! ticket, where any number of callers can read it. What becomes of a failure depends on the batch:
+//!
+//! * On its own, it stays in the ledger until a flush has reported it or the host dismisses it.
+//! * In a group, it is the business of the host, which collects the group's outcomes.
+//! * From a [writer](crate::writer), it is offered to the host first, and stays in the ledger
+//!   unless the host has handled it. Until the host settles it, the batch is *unfinished*.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use crate::api::{
     CallId, CallResult, Error, ErrorKind, SubmissionOutcome, SubmissionResult, Uncertainty,
@@ -17,33 +24,48 @@ use crate::context::Context;
 use crate::log::SessionLog;
 use crate::time::{Instant, Wakeup};
 
-/// The failed batches that a report lists. Further ones are only counted.
+/// The failed batches of one group that a report lists. Further ones are only counted.
 const MAX_LISTED: usize = 100;
 /// How long the host has to read a failure before it is logged.
 const WARNING_DELAY: Duration = Duration::from_secs(1);
 /// The shortest time between two warnings about one ledger.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// The group of the batches that were submitted on their own.
+const UNGROUPED: GroupId = GroupId(0);
 
 /// Identifies a ledger. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LedgerId(pub u64);
 
-/// Identifies a group. Never reused.
+/// Identifies a group in its ledger. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupId(pub u64);
 
-/// Identifies a flush. Never reused.
+/// Identifies a flush in its ledger. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct FlushId(pub u64);
+pub struct FlushId {
+    /// The one group that it answers for, or `None` for the whole ledger.
+    scope: Option<GroupId>,
+    pub number: u64,
+}
+
+impl FlushId {
+    /// Returns the range of all flushes with this scope, oldest first.
+    fn all(scope: Option<GroupId>) -> std::ops::RangeInclusive<Self> {
+        let flush = |number| Self { scope, number };
+        flush(0)..=flush(u64::MAX)
+    }
+}
 
 /// A ledger condition that a call can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Awaited {
     /// The outcome of the batch with this identity.
     Outcome(u64),
-    /// A finished batch in the group, or its close.
+    /// A batch to take from the group, or its close. Once a writer can have no more failures, the
+    /// call fails as a write would.
     Group(GroupId),
-    /// The outcomes of all batches that were submitted before the flush began.
+    /// The end of every batch that the flush answers for.
     Flush(FlushId),
 }
 
@@ -75,13 +97,17 @@ impl Counts {
             SubmissionResult::OutcomeUnknown(_) => &mut self.unknown,
         }
     }
+
+    fn contains(mut self, result: SubmissionResult) -> bool {
+        *self.of(result) > 0
+    }
 }
 
 /// A batch's place in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
     pub group: GroupId,
-    /// The host's number for the batch.
+    /// The host's number for the batch, or the writer's.
     pub tag: u64,
     pub rows: u64,
 }
@@ -90,23 +116,32 @@ pub struct Member {
 /// submit, so an interrupted host can always tell whether the batch was submitted.
 #[derive(Debug)]
 pub struct Ticket {
-    ledger: LedgerId,
+    pub(crate) ledger: LedgerId,
     member: Option<Member>,
+    /// Whether a writer formed the batch.
+    pub(crate) is_written: bool,
     identity: OnceLock<u64>,
     outcome: OnceLock<SubmissionOutcome>,
-    /// Its number among the ledger's failures. Zero if it is not one, or was dismissed.
+    failed_ipc: OnceLock<Bytes>,
+    /// Its number among the ledger's failures, while the host can dismiss it. Otherwise zero.
     failure: AtomicU64,
 }
 
 impl Ticket {
     pub fn new(ledger: LedgerId, member: Option<Member>) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new(Self::unsubmitted(ledger, member))
+    }
+
+    fn unsubmitted(ledger: LedgerId, member: Option<Member>) -> Self {
+        Self {
             ledger,
             member,
+            is_written: false,
             identity: OnceLock::new(),
             outcome: OnceLock::new(),
+            failed_ipc: OnceLock::new(),
             failure: AtomicU64::new(0),
-        })
+        }
     }
 
     /// Returns the batch's number in its ledger, counted from 1, once it is submitted.
@@ -114,187 +149,655 @@ impl Ticket {
         self.identity.get().copied()
     }
 
+    /// Returns the batch's number in its group, or 0.
+    pub fn tag(&self) -> u64 {
+        self.member.map_or(0, |member| member.tag)
+    }
+
     pub fn outcome(&self) -> Option<&SubmissionOutcome> {
         self.outcome.get()
     }
 
-    pub(crate) fn is_in(&self, group: GroupId) -> bool {
-        self.member.is_some_and(|member| member.group == group)
+    /// Returns the content of a writer's batch that was not completed.
+    pub fn failed_ipc(&self) -> Option<&Bytes> {
+        self.failed_ipc.get()
+    }
+
+    pub(crate) fn group(&self) -> GroupId {
+        self.member.map_or(UNGROUPED, |member| member.group)
+    }
+
+    /// Returns the result, unless it is still missing or the batch was completed.
+    fn failed_as(&self) -> Option<SubmissionResult> {
+        let result = self.outcome()?.result;
+        (result != SubmissionResult::Completed).then_some(result)
+    }
+
+    /// Orders failures by how little is known about their effects.
+    fn doubt(&self) -> u8 {
+        match self.failed_as() {
+            Some(SubmissionResult::OutcomeUnknown(_)) => 2,
+            Some(SubmissionResult::ProcessingFailed(_)) => 1,
+            _ => 0,
+        }
     }
 }
 
-/// Failed batches.
+/// The failed batches that a flush has collected.
+#[derive(Debug, Default)]
+pub struct Report {
+    pub count: u64,
+    /// The first ones of each group, ordered by identity.
+    pub listed: Vec<Arc<Ticket>>,
+    /// One with the least certain result of all, listed or not. It stands for the whole report.
+    pub least_certain: Option<Arc<Ticket>>,
+}
+
+/// The failed batches of one group, in bounded memory.
 #[derive(Debug, Clone, Default)]
-pub struct Failures {
+struct Failures {
     counts: Counts,
     listed: BTreeMap<u64, Arc<Ticket>>,
-    latest: Option<Arc<Ticket>>,
+    /// The latest of each kind, by `doubt`, to stand for those that are only counted.
+    latest: BTreeMap<u8, Arc<Ticket>>,
 }
 
 impl Failures {
-    pub fn count(&self) -> u64 {
-        self.counts.total()
-    }
-
-    /// Returns the first failures, ordered by identity. There is one if `count` is not zero.
-    pub fn listed(&self) -> impl Iterator<Item = &Arc<Ticket>> {
-        let only_counted = self.listed.is_empty() && self.count() > 0;
-        let example = self.latest.iter().filter(move |_| only_counted);
-        self.listed.values().chain(example)
-    }
-
     fn add(&mut self, identity: u64, ticket: &Arc<Ticket>, result: SubmissionResult) {
         self.counts.add(result, 1);
         if self.listed.len() < MAX_LISTED {
             self.listed.insert(identity, Arc::clone(ticket));
         }
-        self.latest = Some(Arc::clone(ticket));
+        self.latest.insert(ticket.doubt(), Arc::clone(ticket));
     }
 
     fn remove(&mut self, identity: u64, result: SubmissionResult) {
         let count = self.counts.of(result);
+        debug_assert!(*count > 0, "a failure was removed twice");
         *count = count.saturating_sub(1);
         self.listed.remove(&identity);
     }
+
+    /// Returns one failure of each kind that is counted.
+    fn examples(&self) -> impl Iterator<Item = &Arc<Ticket>> {
+        let is_counted = |result| self.counts.contains(result);
+        let latest = self.latest.values();
+        latest.filter(move |ticket| ticket.failed_as().is_some_and(is_counted))
+    }
 }
 
+/// An unfinished batch.
 #[derive(Debug)]
-struct InFlight {
+struct Batch {
     ticket: Arc<Ticket>,
+    /// A writer's batch has its rows and its content once it has left the buffer.
+    rows: u64,
+    ipc: Bytes,
     /// The host accounts for a failure itself.
     dismissed: bool,
+    /// It has rows that the host wrote while it handled a failure.
+    is_retry: bool,
+    /// The batches that received rows while the host handled this one's failure.
+    retries: BTreeMap<u64, GroupId>,
 }
 
 #[derive(Debug, Default)]
 struct Group {
-    in_flight: BTreeSet<u64>,
+    unfinished: BTreeSet<u64>,
+    /// The number of those that have no outcome yet.
+    unresolved: usize,
     /// The tags of the finished batches that the host has not taken, in the order they finished.
     finished: VecDeque<u64>,
+    /// The failed batches of a writer that the host has not taken.
+    untaken: VecDeque<Arc<Ticket>>,
     rows: Counts,
-    closed: bool,
+    /// The failures after `last_reported` that were neither handled nor dismissed.
+    unreported: Failures,
+    last_reported: u64,
+    /// The ledger's last ID when the host closed the group.
+    closed_at: Option<u64>,
+    /// Why the writer accepts no more rows.
+    refusal: Option<Error>,
+}
+
+impl Group {
+    /// Returns whether a flush reports this group's failures. Those of a closed writer were
+    /// reported when it was closed, so the ledger's later flushes leave them out.
+    fn reports_to(&self, flush: FlushId) -> bool {
+        flush.scope.is_some() || self.closed_at.is_none_or(|last| flush.number <= last)
+    }
 }
 
 /// Each flush has its own copy of the failures, so that one cannot hide them from another.
 #[derive(Debug)]
 struct Flush {
-    /// The identity of the last batch that it waits for.
+    /// Its first round consists of the batches up to this identity.
     last: u64,
-    failures: Failures,
+    /// Its second round: the batches with rows that the host wrote while it handled a failure of
+    /// the first. They are reported if they fail, even if the host handles that too.
+    retries: BTreeSet<u64>,
+    failures: BTreeMap<GroupId, Failures>,
     /// The ledger's last failure when the host read the flush. `failures` then has the later ones.
     read_at: Option<u64>,
 }
 
+/// The batches of one producer.
 #[derive(Debug, Default)]
-struct Ledger {
+pub struct Ledger {
     /// The producer's name, for the log.
     name: String,
+    /// Groups and flushes are numbered together, from 1.
+    last_id: u64,
     last_identity: u64,
-    in_flight: BTreeMap<u64, InFlight>,
     /// Failures are numbered from 1.
     last_failure: u64,
-    last_reported: u64,
-    /// The failures after `last_reported` that were not dismissed.
-    unreported: Failures,
-    warn_at: Option<Instant>,
-    quiet_until: Instant,
+    unfinished: BTreeMap<u64, Batch>,
     groups: BTreeMap<GroupId, Group>,
+    /// The groups that have untaken failures.
+    failing: BTreeSet<GroupId>,
+    /// The failed batches that the host has taken and not yet settled.
+    taken: BTreeSet<u64>,
     flushes: BTreeMap<FlushId, Flush>,
     waiting: BTreeSet<(Awaited, CallId)>,
+    awaited_by: BTreeMap<CallId, Awaited>,
+    warn_at: Option<Instant>,
+    quiet_until: Instant,
 }
 
 impl Ledger {
-    fn is_ready(&self, awaited: Awaited) -> bool {
-        match awaited {
-            Awaited::Outcome(identity) => !self.in_flight.contains_key(&identity),
-            Awaited::Group(id) => {
-                let group = self.groups.get(&id);
-                group.is_none_or(|group| group.closed || !group.finished.is_empty())
-            }
-            Awaited::Flush(id) => {
-                let oldest = self.in_flight.keys().next();
-                let waits = self.flushes.get(&id).zip(oldest);
-                waits.is_none_or(|(flush, oldest)| *oldest > flush.last)
-            }
-        }
+    fn next_id(&mut self) -> u64 {
+        self.last_id = self.last_id.saturating_add(1);
+        self.last_id
     }
 
-    /// Completes the calls from `first` on, up to one that is not ready.
-    fn wake(&mut self, cx: &mut Context, first: Awaited) {
-        while let Some(&(awaited, call)) = self.waiting.range((first, CallId(0))..).next() {
-            if !self.is_ready(awaited) {
-                break;
-            }
-            self.waiting.remove(&(awaited, call));
-            cx.finish(call, Ok(CallResult::Ready));
+    // ---- batches
+
+    /// Checks that the ticket's batch can be submitted.
+    pub(crate) fn check(&self, ticket: &Ticket) -> Result<(), Error> {
+        if ticket.identity().is_some() {
+            let message = "the submission was already submitted: create another one";
+            return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
+        let group = self.groups.get(&ticket.group());
+        if group.is_none_or(|group| group.closed_at.is_some()) {
+            return Err(group_closed());
+        }
+        Ok(())
     }
 
-    fn resolve(&mut self, cx: &mut Context, identity: u64, outcome: SubmissionOutcome) {
-        let Some(InFlight { ticket, dismissed }) = self.in_flight.remove(&identity) else {
+    /// Records a batch, and returns its identity.
+    pub(crate) fn add(&mut self, ticket: &Arc<Ticket>) -> u64 {
+        debug_assert!(self.check(ticket).is_ok());
+        self.last_identity = self.last_identity.saturating_add(1);
+        let identity = *ticket.identity.get_or_init(|| self.last_identity);
+        let batch = Batch {
+            ticket: Arc::clone(ticket),
+            rows: ticket.member.map_or(0, |member| member.rows),
+            ipc: Bytes::new(),
+            dismissed: false,
+            is_retry: false,
+            retries: BTreeMap::new(),
+        };
+        self.unfinished.insert(identity, batch);
+        if let Some(group) = self.groups.get_mut(&ticket.group()) {
+            group.unfinished.insert(identity);
+            group.unresolved += 1;
+        }
+        identity
+    }
+
+    /// Records an outcome, unless the batch has one.
+    fn resolve(&mut self, cx: &mut Context, ticket: &Arc<Ticket>, outcome: SubmissionOutcome) {
+        let result = outcome.result;
+        let identity = ticket.identity().unwrap_or(0);
+        // The host may have given the batch up before its reply arrived.
+        let batch = self.unfinished.get(&identity);
+        let Some(batch) = batch.filter(|_| ticket.outcome().is_none()) else {
             return;
         };
-        let result = outcome.result;
+        let is_offered = ticket.is_written && result != SubmissionResult::Completed;
+        if is_offered {
+            ticket.failed_ipc.get_or_init(|| batch.ipc.clone());
+        }
         ticket.outcome.get_or_init(|| outcome);
-        if let Some(member) = ticket.member {
-            if let Some(group) = self.groups.get_mut(&member.group) {
-                group.in_flight.remove(&identity);
-                group.finished.push_back(member.tag);
-                group.rows.add(result, member.rows);
+        // The host may have freed a group whose batches are in flight.
+        if let Some(group) = self.groups.get_mut(&ticket.group()) {
+            group.unresolved = group.unresolved.saturating_sub(1);
+            group.rows.add(result, batch.rows);
+            if is_offered {
+                group.untaken.push_back(Arc::clone(ticket));
+                self.failing.insert(ticket.group());
+            } else if ticket.member.is_some() && !ticket.is_written {
+                group.finished.push_back(ticket.tag());
             }
-            self.wake(cx, Awaited::Group(member.group));
-        } else if result != SubmissionResult::Completed && !dismissed {
-            self.last_failure = self.last_failure.saturating_add(1);
+        }
+        if !is_offered {
+            self.finish(cx, identity);
+        }
+        self.wake(cx, Awaited::Outcome(identity));
+        self.wake(cx, Awaited::Group(ticket.group()));
+    }
+
+    /// Ends the account of a batch that has its outcome. Flushes no longer wait for it.
+    fn finish(&mut self, cx: &mut Context, identity: u64) {
+        let Some(batch) = self.unfinished.remove(&identity) else {
+            return debug_assert!(false, "a batch was finished twice");
+        };
+        let ticket = &batch.ticket;
+        let id = ticket.group();
+        let is_collected = ticket.member.is_some() && !ticket.is_written;
+        let failure = ticket.failed_as().filter(|_| !is_collected);
+        let unhandled = failure.filter(|_| !batch.dismissed);
+        self.taken.remove(&identity);
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.unfinished.remove(&identity);
+            if let Some(result) = unhandled {
+                self.last_failure = self.last_failure.saturating_add(1);
+                group.unreported.add(identity, ticket, result);
+            }
+            let is_of_interest = unhandled.is_some() || batch.is_retry;
+            for scope in [None, Some(id)].into_iter().filter(|_| is_of_interest) {
+                for (flush_id, flush) in self.flushes.range_mut(FlushId::all(scope)) {
+                    let was_retry = flush.retries.remove(&identity);
+                    let reported = if was_retry { failure } else { unhandled };
+                    if let Some(result) = reported.filter(|_| group.reports_to(*flush_id)) {
+                        let failures = flush.failures.entry(id).or_default();
+                        failures.add(identity, ticket, result);
+                    }
+                }
+            }
+        }
+        if unhandled.is_some() && id == UNGROUPED {
             ticket.failure.store(self.last_failure, Ordering::Relaxed);
-            self.unreported.add(identity, &ticket, result);
-            for flush in self.flushes.values_mut() {
-                flush.failures.add(identity, &ticket, result);
-            }
             let due = (cx.now + WARNING_DELAY).max(self.quiet_until);
             self.warn_at.get_or_insert(due);
         }
-        self.wake(cx, Awaited::Outcome(identity));
-        // Flushes finish in the order in which they began.
-        self.wake(cx, Awaited::Flush(FlushId(0)));
+        self.wake_flushes(cx, None);
+        self.wake_flushes(cx, Some(id));
     }
 
-    fn dismiss(&mut self, ticket: &Ticket) {
+    /// Leaves a batch out of warnings and later flushes, because the host knows its outcome.
+    pub fn dismiss(&mut self, ticket: &Ticket) {
         let Some(identity) = ticket.identity() else {
             return;
         };
-        if let Some(batch) = self.in_flight.get_mut(&identity) {
+        if let Some(batch) = self.unfinished.get_mut(&identity) {
             batch.dismissed = true;
         }
         let number = ticket.failure.swap(0, Ordering::Relaxed);
-        let (1.., Some(outcome)) = (number, ticket.outcome()) else {
+        let (1.., Some(result)) = (number, ticket.failed_as()) else {
             return;
         };
-        if number > self.last_reported {
-            self.unreported.remove(identity, outcome.result);
+        let group = self.groups.get_mut(&UNGROUPED);
+        if let Some(group) = group.filter(|group| number > group.last_reported) {
+            group.unreported.remove(identity, result);
         }
-        for flush in self.flushes.values_mut() {
+        for (_, flush) in self.flushes.range_mut(FlushId::all(None)) {
             // A flush still reports the batches that it waited for.
             let is_later = match flush.read_at {
                 None => identity > flush.last,
                 Some(read_at) => number > read_at,
             };
-            if is_later {
-                flush.failures.remove(identity, outcome.result);
+            if let Some(failures) = flush.failures.get_mut(&UNGROUPED).filter(|_| is_later) {
+                failures.remove(identity, result);
             }
         }
-        if self.unreported.count() == 0 {
+        self.cancel_needless_warning();
+    }
+
+    /// Returns the first submitted batch after this identity that is in flight or is a listed
+    /// failure.
+    pub fn next_pending(&self, after: u64) -> Option<Arc<Ticket>> {
+        let later = (Excluded(after), Unbounded);
+        let mut unfinished = self.unfinished.range(later).map(|(_, batch)| &batch.ticket);
+        let in_flight = unfinished.find(|ticket| !ticket.is_written);
+        let listed = &self.groups.get(&UNGROUPED)?.unreported.listed;
+        let failed = listed.range(later).next().map(|(_, ticket)| ticket);
+        let candidates = in_flight.into_iter().chain(failed);
+        candidates.min_by_key(|ticket| ticket.identity()).cloned()
+    }
+
+    // ---- waiting
+
+    /// Returns the result of a wait, or `None` if it must continue.
+    pub fn poll(&self, awaited: Awaited) -> Option<Result<(), Error>> {
+        let is_ready = match awaited {
+            Awaited::Outcome(identity) => {
+                let batch = self.unfinished.get(&identity);
+                batch.is_none_or(|batch| batch.ticket.outcome().is_some())
+            }
+            Awaited::Group(id) => match self.groups.get(&id) {
+                Some(group) if group.finished.is_empty() && group.untaken.is_empty() => {
+                    if let (Some(refusal), 0) = (&group.refusal, group.unresolved) {
+                        return Some(Err(refusal.clone()));
+                    }
+                    group.closed_at.is_some()
+                }
+                _ => true,
+            },
+            Awaited::Flush(id) => {
+                let flush = self.flushes.get(&id);
+                !self.is_in_first_round(id) && flush.is_none_or(|flush| flush.retries.is_empty())
+            }
+        };
+        is_ready.then_some(Ok(()))
+    }
+
+    fn is_in_first_round(&self, id: FlushId) -> bool {
+        let oldest = match id.scope {
+            None => self.unfinished.keys().next(),
+            Some(group) => (self.groups.get(&group)).and_then(|group| group.unfinished.first()),
+        };
+        let waits = self.flushes.get(&id).zip(oldest);
+        waits.is_some_and(|(flush, oldest)| *oldest <= flush.last)
+    }
+
+    /// Completes the calls that wait for this, if it holds.
+    fn wake(&mut self, cx: &mut Context, awaited: Awaited) {
+        let calls = (awaited, CallId(0))..=(awaited, CallId(u64::MAX));
+        while let Some(&(_, call)) = self.waiting.range(calls.clone()).next() {
+            let Some(result) = self.poll(awaited) else {
+                return;
+            };
+            self.remove_call(call);
+            cx.finish(call, result.map(|()| CallResult::Ready));
+        }
+    }
+
+    fn wake_flushes(&mut self, cx: &mut Context, scope: Option<GroupId>) {
+        let (first, last) = FlushId::all(scope).into_inner();
+        let calls = (Awaited::Flush(first), CallId(0))..=(Awaited::Flush(last), CallId(u64::MAX));
+        // First rounds end in the order in which they began.
+        let candidates: Vec<Awaited> = (self.waiting.range(calls))
+            .map(|(awaited, _)| *awaited)
+            .take_while(|other| !matches!(other, Awaited::Flush(id) if self.is_in_first_round(*id)))
+            .collect();
+        for awaited in candidates {
+            self.wake(cx, awaited);
+        }
+    }
+
+    pub(crate) fn wait(&mut self, cx: &mut Context, call: CallId, awaited: Awaited) {
+        self.waiting.insert((awaited, call));
+        self.awaited_by.insert(call, awaited);
+        self.wake(cx, awaited);
+    }
+
+    fn remove_call(&mut self, call: CallId) -> Option<Awaited> {
+        let awaited = self.awaited_by.remove(&call)?;
+        self.waiting.remove(&(awaited, call));
+        Some(awaited)
+    }
+
+    // ---- groups
+
+    pub fn open_group(&mut self) -> GroupId {
+        let id = GroupId(self.next_id());
+        self.groups.insert(id, Group::default());
+        id
+    }
+
+    /// Returns the tag of the group's first finished batch, after removing it if it is `taken`.
+    pub fn next_finished(&mut self, group: GroupId, taken: u64) -> Option<u64> {
+        let finished = &mut self.groups.get_mut(&group)?.finished;
+        if finished.front() == Some(&taken) {
+            finished.pop_front();
+        }
+        finished.front().copied()
+    }
+
+    /// Counts the rows of the group's batches that have an outcome.
+    pub(crate) fn group_rows(&self, group: GroupId) -> Counts {
+        let group = self.groups.get(&group);
+        group.map(|group| group.rows).unwrap_or_default()
+    }
+
+    /// Refuses further batches, and makes those in flight unknown.
+    pub(crate) fn close_group(&mut self, cx: &mut Context, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else {
+            return;
+        };
+        group.closed_at.get_or_insert(self.last_id);
+        for identity in group.unfinished.clone() {
+            let outcome = SubmissionOutcome {
+                result: SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted),
+                message: "it was still in flight when the wait for it ended".to_owned(),
+            };
+            let is_buffered = |batch: &&Batch| batch.ticket.is_written && batch.rows == 0;
+            if let Some(batch) = self.unfinished.get(&identity).filter(|b| !is_buffered(b)) {
+                self.resolve(cx, &Arc::clone(&batch.ticket), outcome);
+            }
+        }
+        self.wake(cx, Awaited::Group(id));
+    }
+
+    /// Forgets a group. Failures that the host has not settled count as unhandled.
+    pub(crate) fn free_group(&mut self, cx: &mut Context, id: GroupId) {
+        let unfinished = self.groups.get(&id).map(|group| group.unfinished.clone());
+        for identity in unfinished.unwrap_or_default() {
+            if self.poll(Awaited::Outcome(identity)).is_some() {
+                self.finish(cx, identity);
+            }
+        }
+        self.failing.remove(&id);
+        self.groups.remove(&id);
+        self.wake(cx, Awaited::Group(id));
+    }
+
+    // ---- writers
+
+    /// Records a batch that a writer has begun.
+    pub(crate) fn add_written(&mut self, id: LedgerId, member: Member) -> Arc<Ticket> {
+        let ticket = Arc::new(Ticket {
+            is_written: true,
+            ..Ticket::unsubmitted(id, Some(member))
+        });
+        self.add(&ticket);
+        ticket
+    }
+
+    /// Records the content of a batch that leaves its writer.
+    pub(crate) fn seal(&mut self, ticket: &Ticket, rows: u64, ipc: Bytes) {
+        let batch = ticket
+            .identity()
+            .and_then(|id| self.unfinished.get_mut(&id));
+        debug_assert!(batch.is_some(), "a buffered batch is unfinished");
+        if let Some(batch) = batch {
+            batch.rows = rows;
+            batch.ipc = ipc;
+        }
+    }
+
+    /// Makes a writer accept no more rows. The first refusal stands.
+    pub(crate) fn refuse_rows(&mut self, cx: &mut Context, id: GroupId, refusal: &Error) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.refusal.get_or_insert_with(|| refusal.clone());
+            self.wake(cx, Awaited::Group(id));
+        }
+    }
+
+    pub(crate) fn refusal(&self, group: GroupId) -> Option<&Error> {
+        self.groups.get(&group)?.refusal.as_ref()
+    }
+
+    /// Returns the first writer after this one that has untaken failures.
+    pub fn next_failing(&self, after: GroupId) -> Option<GroupId> {
+        let mut later = self.failing.range((Excluded(after), Unbounded));
+        later.next().copied()
+    }
+
+    pub fn untaken(&self, group: GroupId) -> usize {
+        let group = self.groups.get(&group);
+        group.map_or(0, |group| group.untaken.len())
+    }
+
+    /// Counts a writer's failures that were neither handled so far nor reported by a flush.
+    pub fn unreported(&self, group: GroupId) -> u64 {
+        self.groups.get(&group).map_or(0, |group| {
+            let unsettled = group.unfinished.len().saturating_sub(group.unresolved);
+            (group.unreported.counts.total()).saturating_add(unsettled as u64)
+        })
+    }
+
+    /// Returns whether a writer's next row may have to wait for a failure, or result from one.
+    pub(crate) fn is_troubled(&self, group: GroupId) -> bool {
+        !self.taken.is_empty() || self.failing.contains(&group)
+    }
+
+    pub(crate) fn take_failure(&mut self, id: GroupId) -> Option<Arc<Ticket>> {
+        let untaken = &mut self.groups.get_mut(&id)?.untaken;
+        let ticket = untaken.pop_front()?;
+        if untaken.is_empty() {
+            self.failing.remove(&id);
+        }
+        self.taken.extend(ticket.identity());
+        Some(ticket)
+    }
+
+    /// Returns whether a batch belongs to the first round of a flush.
+    pub(crate) fn answers_for(&self, id: FlushId, ticket: &Ticket) -> bool {
+        let flush = self.flushes.get(&id);
+        id.scope.is_none_or(|group| group == ticket.group())
+            && flush.is_some_and(|flush| ticket.identity() <= Some(flush.last))
+    }
+
+    /// Adds a batch to the second round of the flushes that wait for `cause`.
+    pub(crate) fn add_retry(&mut self, cause: &Ticket, retry: &Ticket) {
+        let Some((cause_id, retry_id)) = cause.identity().zip(retry.identity()) else {
+            return;
+        };
+        let handled = self.unfinished.get_mut(&cause_id);
+        let handled = handled.filter(|_| self.taken.contains(&cause_id));
+        if handled.is_none_or(|batch| batch.retries.insert(retry_id, retry.group()).is_some()) {
+            return;
+        }
+        if let Some(batch) = self.unfinished.get_mut(&retry_id) {
+            batch.is_retry = true;
+        }
+        let own = (cause.group() == retry.group()).then_some(Some(retry.group()));
+        for scope in [None].into_iter().chain(own) {
+            for (_, flush) in self.flushes.range_mut(FlushId::all(scope)) {
+                if cause_id <= flush.last {
+                    flush.retries.insert(retry_id);
+                }
+            }
+        }
+    }
+
+    /// Finishes a taken failure, once. Returns the writers whose rows a flush may now wait for.
+    pub(crate) fn settle(
+        &mut self,
+        cx: &mut Context,
+        ticket: &Ticket,
+        handled: bool,
+    ) -> Vec<GroupId> {
+        let identity = ticket.identity().filter(|id| self.taken.contains(id));
+        let Some((identity, batch)) =
+            identity.and_then(|id| Some((id, self.unfinished.get_mut(&id)?)))
+        else {
+            return Vec::new();
+        };
+        batch.dismissed |= handled;
+        let writers = batch.retries.values().copied();
+        let writers = writers.filter(|_| !self.flushes.is_empty()).collect();
+        self.finish(cx, identity);
+        writers
+    }
+
+    // ---- flushes
+
+    /// Returns the groups in a flush's scope.
+    pub(crate) fn groups_in(&self, scope: Option<GroupId>) -> Vec<GroupId> {
+        scope.map_or_else(|| self.groups.keys().copied().collect(), |id| vec![id])
+    }
+
+    pub(crate) fn begin_flush(&mut self, scope: Option<GroupId>) -> FlushId {
+        let number = self.next_id();
+        let id = FlushId { scope, number };
+        let failures = self.groups_in(scope).into_iter().filter_map(|group_id| {
+            let group = self.groups.get(&group_id)?;
+            let has_failures = group.reports_to(id) && group.unreported.counts.total() > 0;
+            has_failures.then(|| (group_id, group.unreported.clone()))
+        });
+        let flush = Flush {
+            last: self.last_identity,
+            retries: BTreeSet::new(),
+            failures: failures.collect(),
+            read_at: None,
+        };
+        self.flushes.insert(id, flush);
+        id
+    }
+
+    /// Takes the failures that a flush has collected. The ledger keeps them until
+    /// [`Ledger::acknowledge_flush`], so that an interrupted host loses none.
+    pub fn read_flush(&mut self, id: FlushId) -> Report {
+        let mut report = Report::default();
+        let Some(flush) = self.flushes.get_mut(&id) else {
+            return report;
+        };
+        flush.read_at = Some(self.last_failure);
+        let groups = std::mem::take(&mut flush.failures);
+        for failures in groups.values() {
+            report.count = report.count.saturating_add(failures.counts.total());
+            report.listed.extend(failures.listed.values().cloned());
+        }
+        report.listed.sort_by_key(|ticket| ticket.identity());
+        let examples = groups.values().flat_map(Failures::examples);
+        let candidates = report.listed.iter().chain(examples);
+        report.least_certain = (candidates.min_by_key(|ticket| Reverse(ticket.doubt()))).cloned();
+        report
+    }
+
+    /// Marks the failures that were read from the flush as reported.
+    pub fn acknowledge_flush(&mut self, id: FlushId) {
+        let flush = self.flushes.get(&id);
+        let Some((flush, read_at)) = flush.and_then(|flush| Some((flush, flush.read_at?))) else {
+            return;
+        };
+        for group_id in self.groups_in(id.scope) {
+            let group = self.groups.get_mut(&group_id);
+            let group = group.filter(|group| group.reports_to(id) && read_at > group.last_reported);
+            if let Some(group) = group {
+                group.last_reported = read_at;
+                group.unreported = flush.failures.get(&group_id).cloned().unwrap_or_default();
+            }
+        }
+        self.cancel_needless_warning();
+    }
+
+    pub(crate) fn free_flush(&mut self, cx: &mut Context, id: FlushId) {
+        self.flushes.remove(&id);
+        self.wake(cx, Awaited::Flush(id));
+    }
+
+    // ---- warnings, which are only about batches that were submitted on their own
+
+    fn cancel_needless_warning(&mut self) {
+        if self.unreported(UNGROUPED) == 0 {
             self.warn_at = None;
         }
     }
 
+    /// Logs the unreported failures and the batches in flight, if there are any.
+    pub(crate) fn report(&mut self, log: &mut SessionLog, event: &str) {
+        let batches = self.unfinished.values();
+        let unclaimed = batches.filter(|batch| !batch.dismissed && batch.ticket.member.is_none());
+        self.warn(log, event, unclaimed.count() as u64);
+    }
+
     fn warn(&mut self, log: &mut SessionLog, event: &str, in_flight: u64) {
         self.warn_at = None;
-        let mut counts = self.unreported.counts;
+        let Some(Group { unreported, .. }) = self.groups.get(&UNGROUPED) else {
+            return debug_assert!(false, "the ledger has lost its own group");
+        };
+        let mut counts = unreported.counts;
         counts.unknown = counts.unknown.saturating_add(in_flight);
         if counts.total() == 0 {
             return;
         }
-        let example = self.unreported.listed().next();
-        let example = example.and_then(|ticket| ticket.outcome());
+        let mut examples = unreported.listed.values().chain(unreported.examples());
+        let example = examples.next().and_then(|ticket| ticket.outcome());
         let example = example.map_or_else(String::new, |outcome| {
             format!(". The first: {:?}: {}", outcome.result, outcome.message)
         });
@@ -311,22 +814,26 @@ impl Ledger {
 pub(crate) struct Ledgers {
     last_id: u64,
     by_id: BTreeMap<LedgerId, Ledger>,
+    /// Includes every ledger that is due to warn, so that idle ones cost nothing.
+    warning: BTreeSet<LedgerId>,
+    /// Whether a writer's batch has failed since the host last asked.
+    pub(crate) has_new_failure: bool,
 }
 
 impl Ledgers {
-    fn next_id(&mut self) -> u64 {
-        self.last_id = self.last_id.saturating_add(1);
-        self.last_id
-    }
-
     pub(crate) fn open(&mut self, name: String) -> LedgerId {
-        let id = LedgerId(self.next_id());
+        self.last_id = self.last_id.saturating_add(1);
         let ledger = Ledger {
             name,
+            groups: BTreeMap::from([(UNGROUPED, Group::default())]),
             ..Ledger::default()
         };
-        self.by_id.insert(id, ledger);
-        id
+        self.by_id.insert(LedgerId(self.last_id), ledger);
+        LedgerId(self.last_id)
+    }
+
+    pub(crate) fn get(&mut self, id: LedgerId) -> Result<&mut Ledger, Error> {
+        self.by_id.get_mut(&id).ok_or_else(freed)
     }
 
     pub(crate) fn free(&mut self, cx: &mut Context, id: LedgerId) {
@@ -336,225 +843,54 @@ impl Ledgers {
         }
     }
 
-    // ---- batches
-
-    /// Checks that the ticket's batch can be submitted.
-    pub(crate) fn check(&self, ticket: &Ticket) -> Result<(), Error> {
-        if ticket.identity().is_some() {
-            let message = "the submission was already submitted: create another one";
-            return Err(Error::new(ErrorKind::InvalidArgument, message));
-        }
-        let ledger = self.by_id.get(&ticket.ledger).ok_or_else(freed)?;
-        let group = ticket.member.map(|member| ledger.groups.get(&member.group));
-        if group.is_some_and(|group| group.is_none_or(|group| group.closed)) {
-            let message = "nothing was submitted: its group of batches in flight was closed";
-            return Err(Error::new(ErrorKind::Closed, message));
-        }
-        Ok(())
-    }
-
-    /// Records a batch that has received its credit, and returns its identity.
-    pub(crate) fn add(&mut self, ticket: &Arc<Ticket>) -> Result<u64, Error> {
-        self.check(ticket)?;
-        let ledger = self.by_id.get_mut(&ticket.ledger).ok_or_else(freed)?;
-        ledger.last_identity = ledger.last_identity.saturating_add(1);
-        let identity = *ticket.identity.get_or_init(|| ledger.last_identity);
-        let batch = InFlight {
-            ticket: Arc::clone(ticket),
-            dismissed: false,
-        };
-        ledger.in_flight.insert(identity, batch);
-        let member = ticket.member;
-        if let Some(group) = member.and_then(|member| ledger.groups.get_mut(&member.group)) {
-            group.in_flight.insert(identity);
-        }
-        Ok(identity)
-    }
-
     pub(crate) fn resolve(
         &mut self,
         cx: &mut Context,
-        ticket: &Ticket,
+        ticket: &Arc<Ticket>,
         outcome: SubmissionOutcome,
     ) {
-        if let Some((ledger, identity)) = self.by_id.get_mut(&ticket.ledger).zip(ticket.identity())
-        {
-            ledger.resolve(cx, identity, outcome);
-        }
-    }
-
-    pub(crate) fn dismiss(&mut self, ticket: &Ticket) {
+        // The host may have freed a ledger whose batches are in flight.
         if let Some(ledger) = self.by_id.get_mut(&ticket.ledger) {
-            ledger.dismiss(ticket);
+            ledger.resolve(cx, ticket, outcome);
+            self.has_new_failure |= ticket.failed_ipc().is_some();
+            self.warning.extend(ledger.warn_at.map(|_| ticket.ledger));
         }
     }
 
-    pub(crate) fn pending(&self, id: LedgerId, after: u64) -> Option<Arc<Ticket>> {
-        let ledger = self.by_id.get(&id)?;
-        let later = (Excluded(after), Unbounded);
-        let in_flight = ledger.in_flight.range(later).next();
-        let in_flight = in_flight.map(|(identity, batch)| (identity, &batch.ticket));
-        let failed = ledger.unreported.listed.range(later).next();
-        let candidates = in_flight.into_iter().chain(failed);
-        let (_, ticket) = candidates.min_by_key(|(identity, _)| **identity)?;
-        Some(Arc::clone(ticket))
-    }
-
-    // ---- waiting
-
-    pub(crate) fn is_ready(&self, id: LedgerId, awaited: Awaited) -> bool {
-        let ledger = self.by_id.get(&id);
-        ledger.is_some_and(|ledger| ledger.is_ready(awaited))
-    }
-
-    pub(crate) fn wait(&mut self, cx: &mut Context, call: CallId, id: LedgerId, awaited: Awaited) {
-        match self.by_id.get_mut(&id) {
-            None => cx.finish(call, Err(freed())),
-            Some(ledger) if ledger.is_ready(awaited) => cx.finish(call, Ok(CallResult::Ready)),
-            Some(ledger) => drop(ledger.waiting.insert((awaited, call))),
-        }
-    }
-
-    /// Removes a waiting call and returns its error message.
-    pub(crate) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
-        self.by_id.values_mut().find_map(|ledger| {
-            let (awaited, _) = *ledger.waiting.iter().find(|(_, other)| *other == call)?;
-            ledger.waiting.remove(&(awaited, call));
-            Some(match awaited {
-                Awaited::Outcome(_) => {
-                    format!("{reason}: the batch is still in flight; do not send it again")
-                }
-                Awaited::Group(_) => format!("{reason}: no batch has finished"),
-                Awaited::Flush(_) => {
-                    format!("{reason}: batches are still in flight; do not send them again")
-                }
-            })
+    /// Removes a waiting call, and returns what its end means for the batches.
+    pub(crate) fn stop(&mut self, call: CallId) -> Option<&'static str> {
+        let mut ledgers = self.by_id.values_mut();
+        Some(match ledgers.find_map(|ledger| ledger.remove_call(call))? {
+            Awaited::Outcome(_) => "the batch is still buffered or in flight; do not send it again",
+            Awaited::Group(_) => "no batch has finished",
+            Awaited::Flush(_) => "batches are still buffered or in flight; do not send them again",
         })
     }
 
-    // ---- groups
-
-    pub(crate) fn open_group(&mut self, id: LedgerId) -> GroupId {
-        let group = GroupId(self.next_id());
-        if let Some(ledger) = self.by_id.get_mut(&id) {
-            ledger.groups.insert(group, Group::default());
-        }
-        group
-    }
-
-    pub(crate) fn next_finished(
-        &mut self,
-        id: LedgerId,
-        group: GroupId,
-        taken: u64,
-    ) -> Option<u64> {
-        let finished = &mut self.by_id.get_mut(&id)?.groups.get_mut(&group)?.finished;
-        if finished.front() == Some(&taken) {
-            finished.pop_front();
-        }
-        finished.front().copied()
-    }
-
-    pub(crate) fn group_rows(&self, id: LedgerId, group: GroupId) -> Option<Counts> {
-        Some(self.by_id.get(&id)?.groups.get(&group)?.rows)
-    }
-
-    pub(crate) fn close_group(&mut self, cx: &mut Context, id: LedgerId, group: GroupId) {
-        let Some(ledger) = self.by_id.get_mut(&id) else {
-            return;
-        };
-        let Some(closing) = ledger.groups.get_mut(&group) else {
-            return;
-        };
-        closing.closed = true;
-        for identity in std::mem::take(&mut closing.in_flight) {
-            let outcome = SubmissionOutcome {
-                result: SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted),
-                message: "it was still in flight when the wait for it ended".to_owned(),
-            };
-            ledger.resolve(cx, identity, outcome);
-        }
-        ledger.wake(cx, Awaited::Group(group));
-    }
-
-    pub(crate) fn free_group(&mut self, cx: &mut Context, id: LedgerId, group: GroupId) {
-        if let Some(ledger) = self.by_id.get_mut(&id) {
-            ledger.groups.remove(&group);
-            ledger.wake(cx, Awaited::Group(group));
-        }
-    }
-
-    // ---- flushes
-
-    pub(crate) fn begin_flush(&mut self, id: LedgerId) -> FlushId {
-        let flush = FlushId(self.next_id());
-        if let Some(ledger) = self.by_id.get_mut(&id) {
-            let begun = Flush {
-                last: ledger.last_identity,
-                failures: ledger.unreported.clone(),
-                read_at: None,
-            };
-            ledger.flushes.insert(flush, begun);
-        }
-        flush
-    }
-
-    pub(crate) fn read_flush(&mut self, id: LedgerId, flush: FlushId) -> Option<Failures> {
-        let ledger = self.by_id.get_mut(&id)?;
-        let flush = ledger.flushes.get_mut(&flush)?;
-        flush.read_at = Some(ledger.last_failure);
-        Some(std::mem::take(&mut flush.failures))
-    }
-
-    pub(crate) fn acknowledge_flush(&mut self, id: LedgerId, flush: FlushId) {
-        let Some(ledger) = self.by_id.get_mut(&id) else {
-            return;
-        };
-        let Some(flush) = ledger.flushes.get(&flush) else {
-            return;
-        };
-        if let Some(read_at) = flush.read_at.filter(|time| *time > ledger.last_reported) {
-            ledger.last_reported = read_at;
-            ledger.unreported = flush.failures.clone();
-            if ledger.unreported.count() == 0 {
-                ledger.warn_at = None;
-            }
-        }
-    }
-
-    pub(crate) fn free_flush(&mut self, cx: &mut Context, id: LedgerId, flush: FlushId) {
-        if let Some(ledger) = self.by_id.get_mut(&id) {
-            ledger.flushes.remove(&flush);
-            ledger.wake(cx, Awaited::Flush(flush));
-        }
-    }
-
-    // ---- warnings
-
-    pub(crate) fn report(&mut self, cx: &mut Context, id: LedgerId, event: &str) {
-        if let Some(ledger) = self.by_id.get_mut(&id) {
-            let batches = ledger.in_flight.values();
-            let unclaimed =
-                batches.filter(|batch| !batch.dismissed && batch.ticket.member.is_none());
-            let in_flight = u64::try_from(unclaimed.count()).unwrap_or(u64::MAX);
-            ledger.warn(cx.log, event, in_flight);
-        }
-    }
-
     pub(crate) fn warn(&mut self, cx: &mut Context) {
-        for ledger in self.by_id.values_mut() {
+        self.warning.retain(|id| {
+            let Some(ledger) = self.by_id.get_mut(id) else {
+                return false;
+            };
             if ledger.warn_at.is_some_and(|due| due <= cx.now) {
                 ledger.quiet_until = cx.now + WARNING_INTERVAL;
                 ledger.warn(cx.log, "has failed batches", 0);
             }
-        }
+            ledger.warn_at.is_some()
+        });
     }
 
     pub(crate) fn timers(&self, wakeup: &mut Wakeup) {
-        for due in self.by_id.values().filter_map(|ledger| ledger.warn_at) {
+        let ledgers = self.warning.iter().filter_map(|id| self.by_id.get(id));
+        for due in ledgers.filter_map(|ledger| ledger.warn_at) {
             wakeup.at(due);
         }
     }
+}
+
+pub(crate) fn group_closed() -> Error {
+    let message = "nothing was submitted: its group of batches in flight was closed";
+    Error::new(ErrorKind::Closed, message)
 }
 
 fn freed() -> Error {

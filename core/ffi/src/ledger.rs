@@ -27,16 +27,25 @@ export! {
         submission.is_some_and(|submission| out.put_boxed(submission).is_ok())
     }
 
+    fn nxx_ledger_failing(ledger: &Arc<Ledger>, after: u64) -> u64 {
+        ledger.next_failing(after).ok().flatten().unwrap_or(0)
+    }
+
     fn nxx_ledger_report(ledger: &Arc<Ledger>, (event, event_len): &str) -> FfiResult {
         ledger.report(event)
     }
 
-    fn nxx_ledger_group(ledger: &Arc<Ledger>, out: Out<*mut Group>) -> FfiResult {
-        out.put_boxed(ledger.group()?)
+    fn nxx_ledger_group(ledger: &Arc<Ledger>, out: Out<*mut Arc<Group>>) -> FfiResult {
+        out.put_boxed(Arc::new(ledger.group()?))
     }
 
-    fn nxx_ledger_flush(ledger: &Arc<Ledger>, out: Out<*mut Flush>) -> FfiResult {
-        out.put_boxed(ledger.flush()?)
+    fn nxx_ledger_flush(
+        ledger: &Arc<Ledger>,
+        group: Option<&Arc<Group>>,
+        closes: bool,
+        out: Out<*mut Flush>,
+    ) -> FfiResult {
+        out.put_boxed(ledger.flush(group.map(Arc::as_ref), closes)?)
     }
 
     fn nxx_producer_submit(
@@ -90,12 +99,20 @@ export! {
         true
     }
 
+    fn nxx_submission_ipc(submission: &Submission, (ipc, ipc_len): MaybeOutBytes) -> bool {
+        submission.failed_ipc().map(|content| ipc.put(content)).is_some()
+    }
+
+    fn nxx_submission_settle(submission: &Submission, handled: bool) {
+        submission.settle(handled)
+    }
+
     fn nxx_submission_dismiss(submission: &Submission) {
         submission.dismiss()
     }
 
     fn nxx_group_submission(
-        group: &Group,
+        group: &Arc<Group>,
         tag: u64,
         rows: u64,
         out: Out<*mut Submission>,
@@ -103,22 +120,24 @@ export! {
         out.put_boxed(group.submission(tag, rows))
     }
 
-    fn nxx_group_next(group: &Group, taken: u64) -> u64 {
+    fn nxx_group_next(group: &Arc<Group>, taken: u64) -> u64 {
         group.next(taken).ok().flatten().unwrap_or(0)
     }
 
-    fn nxx_group_wait(group: &Group, cancel: Option<Cancel>) -> FfiResult {
+    fn nxx_group_wait(group: &Arc<Group>, cancel: Option<Cancel>) -> FfiResult {
         group.wait(cancel.as_ref())
     }
 
     fn nxx_group_rows(
-        group: &Group,
+        group: &Arc<Group>,
         completed: MaybeOut<u64>,
         not_admitted: MaybeOut<u64>,
         failed: MaybeOut<u64>,
         unknown: MaybeOut<u64>,
+        pending: MaybeOut<u64>,
     ) -> FfiResult {
-        let rows = group.rows()?;
+        let (rows, unresolved) = group.rows()?;
+        pending.put(unresolved);
         completed.put(rows.completed);
         not_admitted.put(rows.not_admitted);
         failed.put(rows.failed);
@@ -126,7 +145,7 @@ export! {
         Ok(())
     }
 
-    fn nxx_group_close(group: &Group) -> FfiResult {
+    fn nxx_group_close(group: &Arc<Group>) -> FfiResult {
         group.close()
     }
 
@@ -134,8 +153,17 @@ export! {
         flush.wait(cancel.as_ref())
     }
 
-    fn nxx_flush_read(flush: &Flush, count: Out<u64>) -> FfiResult {
-        count.put(flush.read()?)
+    fn nxx_flush_read(
+        flush: &Flush,
+        count: Out<u64>,
+        least_certain: Out<*mut Submission>,
+    ) -> FfiResult {
+        let (failures, example) = flush.read()?;
+        count.put(failures)?;
+        match example {
+            Some(submission) => least_certain.put_boxed(submission),
+            None => least_certain.put(std::ptr::null_mut()),
+        }
     }
 
     fn nxx_flush_failure(flush: &Flush, index: usize, out: Out<*mut Submission>) -> bool {
@@ -149,5 +177,5 @@ export! {
 
 export_free!(nxx_ledger_free, Arc<Ledger>);
 export_free!(nxx_submission_free, Submission);
-export_free!(nxx_group_free, Group);
+export_free!(nxx_group_free, Arc<Group>);
 export_free!(nxx_flush_free, Flush);

@@ -102,16 +102,17 @@ def test_discarded_failure_is_logged(
 def test_every_waiting_flush_raises(
     nervix: Any, node: LoopbackNode, session: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def announce(*arguments: object, original: Any = nervix.Producer._wait) -> None:
-        waiting.append(True)
-        original(*arguments)
-
     waiting: list[bool] = []
     till = session.open_producer("till")
+
+    def announce(pointer: object, original: Any = till._ledger.handle) -> object:
+        waiting.append(True)
+        return original(pointer)
+
     node.control("drop_reply", kind=SUBMIT)
     submission = till.submit(ROWS)
     wait(node, batches=1)
-    monkeypatch.setattr(nervix.Producer, "_wait", announce)
+    monkeypatch.setattr(till._ledger, "handle", announce)
     calls = [BackgroundCall(call) for call in (till.flush, till.flush, submission.result)]
     eventually(lambda: len(waiting) == len(calls))
     node.control("cut")

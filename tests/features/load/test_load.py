@@ -19,7 +19,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import TIMEOUT_S, connect, counts, node_with
+from tests.support import TIMEOUT_S, connect, counts, node_with, wait
 from tests.support.endpoints import (
     COMBINED_GRAPH,
     count_forbidden_resends,
@@ -100,6 +100,19 @@ def test_failed_and_unknown_rows_are_reported_not_resent(node: LoopbackNode) -> 
     assert done == [0, 0, 0]
     assert re.search(r"\b0\b.*16383.*OUTCOME_UNKNOWN INTERRUPTED", str(loaded))
     assert count_forbidden_resends(node) == 0
+
+
+def test_error_has_the_class_of_the_least_certain_batch(node: LoopbackNode) -> None:
+    def source() -> Any:
+        for number, reply in enumerate(["Draining", "OwnerLost", "AckTimedOut"]):
+            wait(node, batches=number)
+            override_reply(node, "SubmitBatchRequest", reply)
+            yield pa.Table.from_pylist(ROWS[:1])
+
+    with connect(node) as session, producer(session) as quick:
+        with pytest.raises(nervix_ffi.OutcomeUnknown) as caught:
+            quick.load(source())
+        assert caught.value.load_result.counts == nervix_ffi.RowCounts(0, 1, 1, 1)
 
 
 def test_source_error_keeps_earlier_rows(node: LoopbackNode) -> None:

@@ -12,9 +12,11 @@ import os
 import sys
 import threading
 import time
+import uuid
 import warnings
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -380,6 +382,100 @@ def test_tasks_that_write_and_flush_share_batches(node):
     assert count_requests(node, SUBMIT) == 2
 
 
+@pytest.mark.usefixtures("each_api")
+@pytest.mark.parametrize("flushed", ["writer", "producer"])
+@pytest.mark.parametrize("refusals", [1, 2])
+def test_flush_waits_for_one_round_of_retries(node, flushed, refusals):
+    def retry(failure):
+        return writer.write(*failure.rows)
+
+    with connect(node) as session, session.open_producer("quick") as producer:
+        writer = producer.writer(linger=NEVER, on_failure=retry)
+        flush = (writer if flushed == "writer" else producer).flush
+        override_reply(node, SUBMIT, "Draining", count=refusals)
+        writer.write(*rows(1))
+        if refusals == 1:
+            flush(timeout=TIMEOUT_S)
+            assert writer.stats() == WriterStats(completed=1, not_admitted=1)
+        else:
+            with pytest.raises(errors.NotAdmitted) as raised:
+                flush(timeout=TIMEOUT_S)
+            assert [failure.rows for failure in raised.value.failed_rows] == [rows(1)]
+    assert writer.stats() == WriterStats(completed=1, not_admitted=refusals)
+
+
+@pytest.mark.usefixtures("each_api")
+@pytest.mark.parametrize("refusals", [1, 101])
+@pytest.mark.parametrize("sender", ["submit", "writer", "both"])
+def test_error_has_the_class_of_the_least_certain_batch(node, sender, refusals):
+    numbers = range(refusals + 2)
+    with connect(node) as session:
+        producer = session.open_producer("quick", credit_batches=1)
+        writer = producer.writer(batch_rows=1)
+        override_reply(node, SUBMIT, "Draining", count=refusals)
+
+        def send(number):
+            if number >= refusals:
+                wait(node, batches=number)
+                override_reply(node, SUBMIT, "OwnerLost" if number == refusals else "AckTimedOut")
+            return rows(number)
+
+        for number in numbers:
+            if sender == "writer" or (sender == "both" and number >= refusals):
+                writer.write(*send(number))
+            else:
+                producer.submit(send(number))
+        with pytest.raises(errors.OutcomeUnknown) as raised:
+            (writer if sender == "writer" else producer).close(timeout=TIMEOUT_S)
+        assert raised.value.count == len(numbers)
+        assert raised.value.outcome.result == SubmissionResult.OUTCOME_UNKNOWN
+
+
+@pytest.mark.usefixtures("each_api")
+@pytest.mark.parametrize("closed", ["writer", "producer"])
+def test_close_inside_the_callback_gives_up_the_rows(node, caplog, closed):
+    failures = []
+
+    def close(failure):
+        failures.append(failure)
+        return (writer if closed == "writer" else producer).close()
+
+    with connect(node) as session, session.open_producer("quick") as producer:
+        writer = producer.writer(linger=NEVER, batch_rows=2, on_failure=close)
+        node.control("drop_reply", kind=SUBMIT)
+        for row in rows(0, 1, 2):
+            writer.write(row)
+        wait(node, batches=1)
+        node.control("cut")
+        eventually(lambda: writer.stats().unknown == 2)
+        with suppress(errors.ClosedError):
+            while True:
+                writer.poll(TIMEOUT_S)
+        eventually(lambda: len(failures) == 2)
+    unknown, not_admitted = SubmissionResult.OUTCOME_UNKNOWN, SubmissionResult.NOT_ADMITTED
+    assert states(failures) == [(0, unknown), (1, unknown), (2, not_admitted)]
+    assert "was closed with unfinished rows" in caplog.text
+    assert "on_failure raised" not in caplog.text
+
+
+@pytest.mark.usefixtures("each_api")
+@pytest.mark.parametrize("row", [{"id": 2}, {"id": 2, "note": uuid.UUID(int=1)}])
+def test_every_write_checks_its_token_and_timeout(node, row):
+    triggered = nervix_ffi.CancelToken()
+    triggered.trigger()
+    with connect(node) as session, session.open_producer("quick") as producer:
+        writer = producer.writer(linger=NEVER)
+        for _ in range(2):  # Before and after the batch has begun.
+            with pytest.raises(errors.CancelledError):
+                writer.write(row, cancel=triggered)
+            with pytest.raises(errors.DeadlineError):
+                writer.write(row, cancel=nervix_ffi.CancelToken(0))
+            with pytest.raises(errors.InvalidArgumentError):
+                writer.write(row, timeout=-1)
+            writer.write(row, timeout=0)
+    assert writer.stats() == WriterStats(completed=2)
+
+
 NEXT_CALLS = {
     "write": lambda writer: writer.write({"id": 2}),
     "poll": lambda writer: writer.poll(),
@@ -424,9 +520,8 @@ def test_waiting_call_delivers_a_failure_at_once(node, session, call):
 def test_producer_flush_delivers_for_one_writer_while_it_waits_for_another(node, session):
     cancel = nervix_ffi.CancelToken(TIMEOUT_S)
     with session.open_producer("gated") as producer, session.open_consumer("out") as consumer:
-        for _ in range(2):
-            producer.writer(linger=NEVER, on_failure=lambda _: cancel.trigger())
-        first, second = producer._flush_writers()  # In the order in which a flush waits.
+        options = {"linger": NEVER, "on_failure": lambda _: cancel.trigger()}
+        first, second = producer.writer(**options), producer.writer(**options)
         override_reply(node, SUBMIT, "Draining", nth=2)
         first.write({"id": 1})
         second.write({"id": 2})
@@ -577,7 +672,7 @@ def test_signal_handler_at_every_point(node, session, handler):
         for point in itertools.count():
             override_reply(node, SUBMIT, "Draining")
             write()
-            writer._reporter.start_flush()  # Sends the row, and leaves its failure undelivered.
+            writer._reporter.begin_flush()  # Sends the row, and leaves its failure undelivered.
             eventually(lambda: not writer.stats().pending)
             points = itertools.count()
             interruption = None

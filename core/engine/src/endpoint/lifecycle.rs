@@ -12,7 +12,7 @@ use nervix_wire::{EncodeError, Violation};
 
 use super::producers::Pace;
 use super::state::{
-    reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, PendingOpen, Side,
+    reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, PendingOpen, Side, Waiter,
 };
 use super::Endpoints;
 use crate::api::{
@@ -97,8 +97,8 @@ impl Endpoints {
         kind: ErrorKind,
         reason: &str,
     ) -> bool {
-        if let Some(message) = self.ledgers.stop(call, reason) {
-            cx.finish(call, Err(Error::new(kind, message)));
+        if let Some(effect) = self.ledgers.stop(call).or_else(|| self.writers.stop(call)) {
+            cx.finish(call, Err(Error::new(kind, format!("{reason}: {effect}"))));
             return true;
         }
         if let Some(open) = self.opens.remove(&call) {
@@ -112,10 +112,6 @@ impl Endpoints {
             return true;
         }
         if self.settlements.stop(cx, call, kind, reason) {
-            return true;
-        }
-        if let Some(effect) = self.writers.stop(call) {
-            cx.finish(call, Err(Error::new(kind, format!("{reason}: {effect}"))));
             return true;
         }
         for endpoint in self.by_id.values_mut() {
@@ -527,8 +523,8 @@ impl Endpoints {
         endpoint.attach_state = AttachState::Interrupted { due: cx.now + wait };
         if let Side::Producer(producer) = &mut endpoint.side {
             // Time spent waiting for credit does not count against the restoration.
-            for submit in &mut producer.submits {
-                submit.deadline = cx.deadline();
+            for (_, deadline) in producer.waiters.values_mut() {
+                *deadline = cx.deadline();
             }
         }
         if let Side::Consumer(consumer) = &mut endpoint.side {
@@ -560,6 +556,7 @@ impl Endpoints {
 
     /// Marks the endpoint closed and completes its close calls.
     pub(super) fn on_released(&mut self, cx: &mut Context, id: EndpointId) {
+        self.notify_writers(id);
         if let Some(endpoint) = self.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::Closed;
             for call in std::mem::take(&mut endpoint.close_calls) {
@@ -578,11 +575,12 @@ impl Endpoints {
         message: &str,
     ) {
         self.end_reopening(cx, id, &Err(error.clone()));
+        self.notify_writers(id);
         let mut calls = Vec::new();
         let mut resolved = Vec::new();
         match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {
             Some(Side::Producer(producer)) => {
-                calls = producer.drain_submits();
+                calls = producer.drain_submits(|_| true);
                 resolved = producer.refuse_unsent(message);
             }
             Some(Side::Consumer(consumer)) => {
@@ -666,14 +664,22 @@ impl Endpoints {
         let mut expired = Vec::new();
         for endpoint in self.by_id.values_mut() {
             match (&mut endpoint.side, endpoint.attach_state) {
-                (_, AttachState::Attached(_)) | (Side::Consumer(_), _) => {}
-                (Side::Producer(producer), _) => expired.extend(producer.expire(cx.now)),
+                (
+                    Side::Producer(producer),
+                    AttachState::Interrupted { .. } | AttachState::Restoring(_),
+                ) => expired.extend(producer.expire(cx.now)),
+                _ => continue,
             }
         }
-        for call in expired {
-            let message = "nothing was submitted: the producer could not be restored within the \
-                           retry timeout";
-            cx.finish(call, Err(Error::new(ErrorKind::Transport, message)));
+        let reason = "the producer could not be restored within the retry timeout";
+        for waiter in expired {
+            match waiter {
+                Waiter::Submit(submit) => {
+                    let message = format!("nothing was submitted: {reason}");
+                    cx.finish(submit.call, Err(Error::new(ErrorKind::Transport, message)));
+                }
+                Waiter::Writer(id) => self.expire_writer(cx, id, reason),
+            }
         }
     }
 
@@ -751,13 +757,7 @@ impl Endpoints {
         let served = ids.partition_point(|id| Some(*id) <= self.last_sender);
         ids.rotate_left(served);
         for id in ids {
-            // A batch that cannot be encoded gets no reply, so its credit is passed on at once.
-            loop {
-                self.share_credit(cx, id);
-                if !self.send_batches(cx, id, Pace::WithinWindow) {
-                    break;
-                }
-            }
+            self.serve(cx, id);
             self.warn_overdue(cx, id);
             self.send_close(cx, id);
             self.forget_if_freed(cx, id);
@@ -765,7 +765,6 @@ impl Endpoints {
         self.ledgers.warn(cx);
         self.send_settlements(cx);
         self.send_reads(cx);
-        self.update_writers(cx);
     }
 
     fn send_close(&mut self, cx: &mut Context, id: EndpointId) {

@@ -18,7 +18,6 @@ mod writers;
 use settlements::Settlements;
 pub(crate) use state::AttachmentId;
 use state::{AttachState, Endpoint, PendingOpen, Side};
-pub(crate) use writers::writer_closed;
 use writers::Writers;
 
 /// A session's endpoints and their pending calls.
@@ -50,9 +49,7 @@ impl Endpoints {
 
     /// Returns whether a call is waiting for an endpoint to be opened or restored.
     pub(crate) fn has_waiting_call(&self) -> bool {
-        !self.opens.is_empty()
-            || self.by_id.values().any(Endpoint::has_waiter)
-            || self.writers.any_stalled()
+        !self.opens.is_empty() || self.by_id.values().any(Endpoint::has_waiter)
     }
 
     pub(crate) fn any_interrupted(&self) -> bool {

@@ -12,7 +12,7 @@ use nervix_wire::Violation;
 
 use super::state::{
     not_admitted, reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, Owner,
-    Producer, Resolved, SendState, Side, Submission, Submit,
+    Producer, Resolved, SendState, Side, Submission, Submit, Waiter,
 };
 use super::Endpoints;
 use crate::api::{
@@ -23,7 +23,8 @@ use crate::context::Context;
 use crate::contract::ReopenReason;
 use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
-use crate::ledger::{GroupId, LedgerId, Ticket};
+use crate::ledger::{group_closed, GroupId, LedgerId, Ticket};
+use crate::writer::{writer_closed, WriterId};
 
 /// When a batch that is due is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,11 +43,11 @@ impl Endpoints {
         batch: Bytes,
         ticket: Option<Arc<Ticket>>,
     ) {
-        if let Some(Err(error)) = ticket.as_ref().map(|ticket| self.ledgers.check(ticket)) {
+        let check = |ticket: &Arc<Ticket>| self.ledgers.get(ticket.ledger)?.check(ticket);
+        if let Some(Err(error)) = ticket.as_ref().map(check) {
             return cx.finish(call, Err(error));
         }
-        let deadline = cx.deadline();
-        let bytes = u64::try_from(batch.len()).unwrap_or(u64::MAX);
+        let bytes = batch.len();
         let error = match self.by_id.get_mut(&id) {
             None => Error::new(ErrorKind::Closed, "the producer was closed"),
             Some(endpoint) => match (&mut endpoint.side, endpoint.attach_state) {
@@ -57,21 +58,19 @@ impl Endpoints {
                 (Side::Consumer(_), _) => {
                     Error::new(ErrorKind::InvalidArgument, "the endpoint is not a producer")
                 }
-                (Side::Producer(_), _)
-                    if bytes == 0 || bytes > endpoint.contract.max_batch_bytes =>
-                {
-                    let limit = endpoint.contract.max_batch_bytes;
+                (Side::Producer(_), _) if bytes == 0 || bytes > endpoint.contract.batch_limit() => {
+                    let limit = endpoint.contract.batch_limit();
                     let message =
                         format!("a batch must be 1 to {limit} bytes of Arrow IPC, got {bytes}");
                     Error::new(ErrorKind::InvalidArgument, message)
                 }
                 (Side::Producer(producer), _) => {
-                    producer.submits.push_back(Submit {
+                    let submit = Submit {
                         call,
                         batch,
                         ticket,
-                        deadline,
-                    });
+                    };
+                    producer.enqueue(Waiter::Submit(submit), cx.deadline());
                     return;
                 }
             },
@@ -375,16 +374,20 @@ impl Endpoints {
             for call in rejoins {
                 cx.finish(call, Ok(CallResult::Submission(outcome.clone())));
             }
-            match owner {
-                Owner::Host | Owner::Released => {}
-                Owner::Ledger(ticket) => self.ledgers.resolve(cx, &ticket, outcome),
-                Owner::Writer(writer, batch) => self.writers.resolve(writer, batch, outcome),
+            if let Owner::Ledger(ticket) = owner {
+                self.ledgers.resolve(cx, &ticket, outcome);
+                // An ordered writer can send its next batch now.
+                let (ledger, group) = (ticket.ledger, ticket.group());
+                self.writers.change(WriterId { ledger, group });
             }
         }
     }
 
     /// Closes a group. Its unsent batches are withdrawn, so that only sent ones are unknown.
     pub(crate) fn close_group(&mut self, cx: &mut Context, ledger: LedgerId, group: GroupId) {
+        let writer = WriterId { ledger, group };
+        let is_writer = self.writers.change(writer).is_some();
+        let is_member = |ticket: &Arc<Ticket>| ticket.ledger == ledger && ticket.group() == group;
         let mut withdrawn = Vec::new();
         for endpoint in self.by_id.values_mut() {
             let Side::Producer(producer) = &mut endpoint.side else {
@@ -392,54 +395,76 @@ impl Endpoints {
             };
             withdrawn.extend(producer.resolve_where(|submission| {
                 match (&submission.state, &submission.owner) {
-                    (SendState::Queued { .. }, Owner::Ledger(ticket)) if ticket.is_in(group) => {
+                    (SendState::Queued { .. }, Owner::Ledger(ticket)) if is_member(ticket) => {
                         let message = "it was still unsent when the wait for it ended";
                         Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
                     }
                     _ => None,
                 }
             }));
+            if !is_writer {
+                let is_refused = |submit: &Submit| submit.ticket.as_ref().is_some_and(is_member);
+                for call in producer.drain_submits(is_refused) {
+                    cx.finish(call, Err(group_closed()));
+                }
+            }
         }
         self.report_outcomes(cx, withdrawn);
-        self.ledgers.close_group(cx, ledger, group);
-        for endpoint in self.by_id.values_mut() {
-            let Side::Producer(producer) = &mut endpoint.side else {
-                continue;
-            };
-            producer.submits.retain(|submit| {
-                let ticket = submit.ticket.as_ref();
-                let Some(Err(error)) = ticket.map(|ticket| self.ledgers.check(ticket)) else {
-                    return true;
-                };
-                cx.finish(submit.call, Err(error));
-                false
-            });
+        if let Ok(ledger) = self.ledgers.get(ledger) {
+            if is_writer {
+                ledger.refuse_rows(cx, group, &writer_closed());
+            }
+            ledger.close_group(cx, group);
+            self.ledgers.has_new_failure |= ledger.untaken(group) > 0;
+        }
+        self.end_writer(cx, writer, &writer_closed());
+    }
+
+    /// Sends a producer's batches and assigns its credit, for as long as either makes progress.
+    pub(super) fn serve(&mut self, cx: &mut Context, id: EndpointId) {
+        // A batch that is refused locally gets no reply, so its credit is passed on at once.
+        while self.send_batches(cx, id, Pace::WithinWindow) || self.admit(cx, id) {
+            self.update_writers(cx);
         }
     }
 
-    /// Assigns credit to waiting batches, in order (P-4).
-    pub(super) fn admit(&mut self, cx: &mut Context, id: EndpointId) {
+    /// Gives credit to the head of the queue, which nobody passes (P-4). Returns whether it did.
+    fn admit(&mut self, cx: &mut Context, id: EndpointId) -> bool {
         let Some(Endpoint {
-            attach_state: AttachState::Attached(_),
+            attach_state: AttachState::Attached(attachment),
             side: Side::Producer(producer),
             contract,
             ..
         }) = self.by_id.get_mut(&id)
         else {
-            return;
+            return false;
         };
-        while let Some(submit) = producer.submits.pop_front() {
-            if !producer.has_credit(contract, submit.batch.len()) {
-                return producer.submits.push_front(submit);
+        // A suspension keeps a writer's batch back, not credit, so the writer holds nobody up.
+        let is_open = producer.admission == ProducerAdmission::Open;
+        let mut waiters = producer.waiters.iter();
+        let head = waiters.find(|(_, (waiter, _))| is_open || matches!(waiter, Waiter::Submit(_)));
+        let (place, submit) = match head {
+            Some((_, &(Waiter::Writer(writer), _))) => {
+                return !cx.is_window_full(attachment.conn) && self.admit_written(cx, writer);
             }
-            let identity = match submit.ticket {
-                None => Ok(producer.insert(contract, submit.batch, Owner::Host)),
-                Some(ticket) => self.ledgers.add(&ticket).inspect(|_| {
-                    producer.insert(contract, submit.batch, Owner::Ledger(ticket));
-                }),
-            };
-            cx.finish(submit.call, identity.map(CallResult::Submitted));
-        }
+            Some((place, (Waiter::Submit(submit), _)))
+                if producer.has_credit(contract, submit.batch.len()) =>
+            {
+                (*place, submit.clone())
+            }
+            _ => return false,
+        };
+        producer.waiters.remove(&place);
+        let identity = match submit.ticket {
+            None => Ok(producer.insert(contract, submit.batch, Owner::Host)),
+            Some(ticket) => self.ledgers.get(ticket.ledger).and_then(|ledger| {
+                ledger.check(&ticket)?;
+                producer.insert(contract, submit.batch, Owner::Ledger(Arc::clone(&ticket)));
+                Ok(ledger.add(&ticket))
+            }),
+        };
+        cx.finish(submit.call, identity.map(CallResult::Submitted));
+        true
     }
 
     /// Sends the batches that are due. Returns whether any was refused locally.

@@ -1,6 +1,6 @@
 //! Producer and consumer state. Requests are handled in `lifecycle`, `producers` and `consumers`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -131,7 +131,7 @@ impl Endpoint {
     /// Returns whether a call is waiting for this endpoint to be restored.
     pub(super) fn has_waiter(&self) -> bool {
         let waiting = match &self.side {
-            Side::Producer(producer) => !producer.submits.is_empty(),
+            Side::Producer(producer) => !producer.waiters.is_empty(),
             Side::Consumer(consumer) => !consumer.waiting.is_empty(),
         };
         let reopening = self.reopening.as_ref();
@@ -182,18 +182,26 @@ pub(super) struct Producer {
     sent: BTreeSet<(Instant, u64)>,
     /// Whether an overdue batch has been logged.
     warned: bool,
-    /// Batches that wait for credit or for an attachment, and so also by deadline.
-    pub(super) submits: VecDeque<Submit>,
+    /// The one queue for credit, by place (P-4). Each waiter has a deadline, which applies only
+    /// while the producer awaits its restoration: backpressure has no time limit.
+    pub(super) waiters: BTreeMap<u64, (Waiter, Instant)>,
+    last_place: u64,
+    pub(super) writers: BTreeSet<WriterId>,
     pub(super) rejoins: BTreeSet<(u64, CallId)>,
 }
 
 #[derive(Debug)]
+pub(super) enum Waiter {
+    Submit(Submit),
+    /// A writer whose next batch is ready.
+    Writer(WriterId),
+}
+
+#[derive(Debug, Clone)]
 pub(super) struct Submit {
     pub(super) call: CallId,
     pub(super) batch: Bytes,
     pub(super) ticket: Option<Arc<Ticket>>,
-    /// Applies only while the producer is detached. Backpressure has no time limit.
-    pub(super) deadline: Instant,
 }
 
 /// Who receives a batch's outcome.
@@ -204,8 +212,6 @@ pub(super) enum Owner {
     /// The host has let go of it.
     Released,
     Ledger(Arc<Ticket>),
-    /// A writer, and its number for the batch.
-    Writer(WriterId, u64),
 }
 
 #[derive(Debug)]
@@ -250,15 +256,17 @@ impl Producer {
             queued: BTreeSet::new(),
             sent: BTreeSet::new(),
             warned: false,
-            submits: VecDeque::new(),
+            waiters: BTreeMap::new(),
+            last_place: 0,
+            writers: BTreeSet::new(),
             rejoins: BTreeSet::new(),
         }
     }
 
     /// Reports the first timer of each ordered queue. `drive` removes those that expire.
     pub(super) fn timers(&self, attached: bool, wakeup: &mut Wakeup) {
-        if let (Some(submit), false) = (self.submits.front(), attached) {
-            wakeup.at(submit.deadline);
+        if let (Some((_, deadline)), false) = (self.waiters.values().next(), attached) {
+            wakeup.at(*deadline);
         }
         let can_send = attached && self.admission == ProducerAdmission::Open;
         if let (Some((due, _)), true) = (self.queued.first(), can_send) {
@@ -267,6 +275,13 @@ impl Producer {
         if let (Some((overdue_at, _)), false) = (self.sent.first(), self.warned) {
             wakeup.at(*overdue_at);
         }
+    }
+
+    /// Adds a waiter at the end of the queue, and returns its place.
+    pub(super) fn enqueue(&mut self, waiter: Waiter, deadline: Instant) -> u64 {
+        self.last_place = self.last_place.saturating_add(1);
+        self.waiters.insert(self.last_place, (waiter, deadline));
+        self.last_place
     }
 
     /// Returns whether a batch of this size fits in the unused credit (P-4).
@@ -343,13 +358,16 @@ impl Producer {
     /// Returns whether a reply is awaited for a batch whose owner outlives the producer.
     pub(super) fn owes_outcome(&self) -> bool {
         let mut submissions = self.submissions.values();
-        submissions.any(|submission| !matches!(submission.owner, Owner::Host | Owner::Released))
+        submissions.any(|submission| matches!(submission.owner, Owner::Ledger(_)))
     }
 
     /// Removes a waiting call and returns its error message.
     pub(super) fn stop(&mut self, call: CallId, attached: bool, reason: &str) -> Option<String> {
-        if let Some(index) = self.submits.iter().position(|submit| submit.call == call) {
-            self.submits.remove(index);
+        let place = self.waiters.iter().find_map(|(place, (waiter, _))| {
+            matches!(waiter, Waiter::Submit(submit) if submit.call == call).then_some(*place)
+        });
+        if let Some(place) = place {
+            self.waiters.remove(&place);
             let cause = if attached {
                 ", because batches in flight hold all the credit. Check that a consumer \
                  acknowledges the rows, or increase credit_batches or credit_bytes"
@@ -365,27 +383,31 @@ impl Producer {
         ))
     }
 
-    /// Removes the calls that timed out waiting for the producer to be restored.
-    pub(super) fn expire(&mut self, now: Instant) -> Vec<CallId> {
-        let expired = self
-            .submits
-            .partition_point(|submit| submit.deadline <= now);
-        self.submits
-            .drain(..expired)
-            .map(|submit| submit.call)
-            .collect()
+    /// Removes the waiters that timed out waiting for the producer to be restored.
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<Waiter> {
+        let mut expired = Vec::new();
+        while let Some(first) = (self.waiters.first_entry()).filter(|first| first.get().1 <= now) {
+            expired.push(first.remove().0);
+        }
+        expired
     }
 
-    pub(super) fn drain_submits(&mut self) -> Vec<CallId> {
-        std::mem::take(&mut self.submits)
-            .into_iter()
-            .map(|submit| submit.call)
-            .collect()
+    /// Removes the waiting submits that `is_refused` selects, and returns their calls.
+    pub(super) fn drain_submits(&mut self, is_refused: impl Fn(&Submit) -> bool) -> Vec<CallId> {
+        let mut calls = Vec::new();
+        self.waiters.retain(|_, (waiter, _)| match waiter {
+            Waiter::Submit(submit) if is_refused(submit) => {
+                calls.push(submit.call);
+                false
+            }
+            _ => true,
+        });
+        calls
     }
 
     /// Removes all waiting calls.
     pub(super) fn drain(&mut self) -> Vec<CallId> {
-        let mut calls = self.drain_submits();
+        let mut calls = self.drain_submits(|_| true);
         calls.extend(
             std::mem::take(&mut self.rejoins)
                 .into_iter()

@@ -1,258 +1,315 @@
-//! Sends the batches of writers through their producers.
+//! Connects writers to their producers.
 //!
-//! A batch stays with its writer, and keeps growing, until the producer is attached and has credit.
+//! A writer whose next batch is ready takes a place in its producer's queue for credit. The batch
+//! leaves the writer only when it can be sent at once, so nothing that ends an attachment fails it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nervix_wire::types::SubmissionRefusal;
 
-use super::state::{
-    not_admitted, reopen_error, unknown_outcome, AttachState, Endpoint, Owner, SendState, Side,
-};
+use super::state::{not_admitted, reopen_error, AttachState, Endpoint, Owner, Side, Waiter};
 use super::Endpoints;
-use crate::api::{CallId, EndpointId, Error, ErrorKind, SubmissionOutcome, Uncertainty};
+use crate::api::{CallId, EndpointId, Error, ErrorKind};
 use crate::context::Context;
+use crate::ledger::{FlushId, GroupId, Ledger, LedgerId, Ticket};
 use crate::time::{Instant, Wakeup};
-use crate::writer::{RowEncoder, Writer, WriterId, WriterOptions};
+use crate::writer::{writer_closed, Row, RowEncoder, Writer, WriterId, WriterOptions};
 
-/// A session's writers. They outlive their producers, so that failures can still be read.
+/// A session's writers. Only those in the indexes are visited, so idle ones cost nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
-    next: u64,
     by_id: BTreeMap<WriterId, Entry>,
-    has_new_failure: bool,
+    /// The writers to update now.
+    changed: BTreeSet<WriterId>,
+    /// The writers to update at the end of their linger time.
+    lingering: BTreeSet<(Instant, WriterId)>,
+    /// The writers in which a write waits for room.
+    full: BTreeSet<WriterId>,
 }
 
 #[derive(Debug)]
 struct Entry {
     writer: Writer,
     producer: EndpointId,
-    /// The producer's number for the writer's latest batch.
-    last_submission: u64,
-    /// When to give up the batches that wait for a detached producer.
-    deadline: Option<Instant>,
+    /// Its place in the producer's queue.
+    place: Option<u64>,
+    /// Its time in `lingering`.
+    timer: Option<Instant>,
 }
 
 impl Writers {
-    pub(crate) fn get(&mut self, id: WriterId) -> Option<&mut Writer> {
-        self.by_id.get_mut(&id).map(|entry| &mut entry.writer)
+    /// Returns a writer for a change, after which it is updated.
+    pub(super) fn change(&mut self, id: WriterId) -> Option<&mut Writer> {
+        let entry = self.by_id.get_mut(&id)?;
+        self.changed.insert(id);
+        Some(&mut entry.writer)
     }
 
-    /// Returns whether a batch has failed since the last call.
-    pub(crate) fn take_new_failure(&mut self) -> bool {
-        std::mem::take(&mut self.has_new_failure)
+    pub(crate) fn rows_written(&self, id: WriterId) -> Option<u64> {
+        Some(self.by_id.get(&id)?.writer.rows_written)
     }
 
-    pub(super) fn resolve(&mut self, id: WriterId, batch: u64, outcome: SubmissionOutcome) {
-        if let Some(entry) = self.by_id.get_mut(&id) {
-            self.has_new_failure |= entry.writer.resolve(batch, outcome);
-        }
-    }
-
-    /// Fails the batches that are ready to be sent, or else all unsent ones.
-    fn fail_unsent(&mut self, id: WriterId, ready_at: Option<Instant>, reason: &str) {
-        let message = format!("it was not sent: {reason}");
-        while let Some(batch) = self
-            .get(id)
-            .filter(|writer| ready_at.is_none_or(|now| writer.ready(now).is_some()))
-            .and_then(Writer::pop)
-        {
-            let outcome = not_admitted(SubmissionRefusal::ProducerEnded, &message);
-            self.resolve(id, batch, outcome);
-        }
-    }
-
-    /// Refuses later rows, and fails the unsent ones.
-    fn end(&mut self, id: WriterId, error: &Error) {
-        if let Some(writer) = self.get(id) {
-            writer.refuse_writes(error.clone());
-            self.fail_unsent(id, None, &error.message);
-        }
-    }
-
-    /// Returns whether a batch is waiting for its producer to be restored.
-    pub(super) fn any_stalled(&self) -> bool {
-        self.by_id.values().any(|entry| entry.deadline.is_some())
-    }
-
-    /// Stops a waiting call, and returns what that means for the rows.
+    /// Removes a waiting write, and returns what its end means for the row.
     pub(super) fn stop(&mut self, call: CallId) -> Option<&'static str> {
-        let mut entries = self.by_id.values_mut();
-        entries.find_map(|entry| entry.writer.stop(call))
+        let mut full = self.full.iter();
+        let id = full.find(|id| (self.by_id.get_mut(id)).is_some_and(|e| e.writer.stop(call)))?;
+        self.changed.insert(*id);
+        Some(
+            "the row was not written, because the buffer is full. Check that the ingestor is \
+             reachable and that a consumer acknowledges the rows",
+        )
     }
 
     pub(super) fn timers(&self, wakeup: &mut Wakeup) {
-        for entry in self.by_id.values() {
-            entry.writer.timers(wakeup);
-            if let Some(deadline) = entry.deadline {
-                wakeup.at(deadline);
-            }
+        if let Some((due, _)) = self.lingering.first() {
+            wakeup.at(*due);
         }
     }
-}
-
-pub(crate) fn writer_closed() -> Error {
-    Error::new(ErrorKind::Closed, "the writer was closed")
 }
 
 impl Endpoints {
+    // ---- calls
+
     pub(crate) fn add_writer(
         &mut self,
         producer: EndpointId,
+        ledger: LedgerId,
         options: WriterOptions,
         encoder: Arc<dyn RowEncoder>,
-    ) -> WriterId {
-        let id = WriterId(self.writers.next);
-        self.writers.next = id.0.saturating_add(1);
+    ) -> Result<WriterId, Error> {
+        let group = self.ledgers.get(ledger)?.open_group();
+        let id = WriterId { ledger, group };
         let entry = Entry {
-            writer: Writer::new(options, encoder),
+            writer: Writer::new(id, options, encoder),
             producer,
-            last_submission: 0,
-            deadline: None,
+            place: None,
+            timer: None,
         };
         self.writers.by_id.insert(id, entry);
-        id
+        self.writers.changed.insert(id);
+        if let Some(producer) = self.producer(producer) {
+            producer.writers.insert(id);
+        }
+        Ok(id)
     }
 
-    /// Closes a writer and gives each of its batches an outcome now.
-    pub(crate) fn abort_writer(&mut self, cx: &mut Context, id: WriterId) {
-        let Some(entry) = self.writers.by_id.get(&id) else {
+    pub(crate) fn append_row(&mut self, id: WriterId, batch: u64, row: &[u8], size: usize) -> bool {
+        self.writer(id).is_some_and(|(entry, ledger)| {
+            !ledger.is_troubled(id.group) && entry.writer.append(batch, row, size)
+        })
+    }
+
+    pub(crate) fn write(&mut self, cx: &mut Context, call: CallId, id: WriterId, row: Row) {
+        match self.writers.change(id) {
+            Some(writer) => writer.write(call, row),
+            None => cx.finish(call, Err(writer_closed())),
+        }
+    }
+
+    pub(crate) fn take_failure(&mut self, id: WriterId) -> Option<Arc<Ticket>> {
+        self.writers.change(id)?; // There may be room for a waiting row now.
+        self.ledgers.get(id.ledger).ok()?.take_failure(id.group)
+    }
+
+    pub(crate) fn settle_failure(&mut self, cx: &mut Context, ticket: &Ticket, handled: bool) {
+        let ledger = ticket.ledger;
+        let settled = self.ledgers.get(ledger);
+        let retrying = settled.map(|ledger| ledger.settle(cx, ticket, handled));
+        for group in retrying.unwrap_or_default() {
+            if let Some(writer) = self.writers.change(WriterId { ledger, group }) {
+                writer.hurry();
+            }
+        }
+    }
+
+    pub(crate) fn begin_flush(
+        &mut self,
+        id: LedgerId,
+        scope: Option<GroupId>,
+        closes: bool,
+    ) -> Result<FlushId, Error> {
+        let ledger = self.ledgers.get(id)?;
+        let flush = ledger.begin_flush(scope);
+        for group in ledger.groups_in(scope) {
+            if let Some(writer) = self.writers.change(WriterId { ledger: id, group }) {
+                writer.hurry();
+                if closes {
+                    writer.close(flush);
+                }
+            }
+        }
+        Ok(flush)
+    }
+
+    /// Gives up a writer's rows and forgets it. Does nothing for another group.
+    pub(crate) fn remove_writer(&mut self, cx: &mut Context, id: WriterId) {
+        let Some(producer) = self.writers.by_id.get(&id).map(|entry| entry.producer) else {
             return;
         };
-        if let Some(producer) = self.producer(entry.producer) {
-            let message = "it was not sent: the writer was closed";
-            let withdrawn = producer.resolve_where(|batch| match (&batch.owner, &batch.state) {
-                (Owner::Writer(owner, _), SendState::Queued { .. }) if *owner == id => {
-                    Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
-                }
-                _ => None,
-            });
-            self.report_outcomes(cx, withdrawn);
-        }
-        let in_flight = self.writers.get(id).map(|writer| writer.sent_batches());
-        for batch in in_flight.unwrap_or_default() {
-            let message = "the writer was closed before the outcome arrived";
-            let outcome = unknown_outcome(Uncertainty::Interrupted, message);
-            self.writers.resolve(id, batch, outcome);
-        }
-        self.writers.end(id, &writer_closed());
-    }
-
-    pub(crate) fn free_writer(&mut self, cx: &mut Context, id: WriterId) {
-        self.abort_writer(cx, id);
-        if let Some(mut entry) = self.writers.by_id.remove(&id) {
-            entry.writer.fail_calls(cx, &writer_closed());
+        self.close_group(cx, id.ledger, id.group);
+        self.update_writer(cx, id);
+        self.writers.by_id.remove(&id);
+        if let Some(producer) = self.producer(producer) {
+            producer.writers.remove(&id);
         }
     }
 
-    /// Gives free credit to writers and waiting submits in turn, so that neither starves.
-    pub(super) fn share_credit(&mut self, cx: &mut Context, producer: EndpointId) {
-        while self.send_written_batch(cx, producer, true) {}
-        self.admit(cx, producer);
-        while self.send_written_batch(cx, producer, false) {}
+    // ---- progress
+
+    fn writer(&mut self, id: WriterId) -> Option<(&mut Entry, &mut Ledger)> {
+        (self.writers.by_id.get_mut(&id)).zip(self.ledgers.get(id.ledger).ok())
     }
 
-    /// Submits a batch of the writer that has waited longest. Returns whether there was one.
-    fn send_written_batch(&mut self, cx: &mut Context, id: EndpointId, take_turns: bool) -> bool {
-        let Some(Endpoint {
-            attach_state: AttachState::Attached(_),
-            side: Side::Producer(producer),
-            contract,
-            ..
-        }) = self.by_id.get_mut(&id)
-        else {
-            return false;
-        };
-        let latest = producer.next.saturating_sub(1);
-        let sent_latest = |entry: &Entry| entry.producer == id && entry.last_submission == latest;
-        if take_turns
-            && !producer.submits.is_empty()
-            && self.writers.by_id.values().any(sent_latest)
+    /// Updates the writers of a producer that has ended.
+    pub(super) fn notify_writers(&mut self, producer: EndpointId) {
+        let writers = self.producer(producer).map(|other| other.writers.clone());
+        self.writers.changed.extend(writers.unwrap_or_default());
+    }
+
+    /// Fails the batches that are ready to be sent, or else all that are buffered.
+    fn fail_buffered(&mut self, cx: &mut Context, id: WriterId, only_ready: bool, reason: &str) {
+        let message = format!("it was not sent: {reason}");
+        while let Some((ticket, _)) = (self.writer(id))
+            .filter(|(entry, _)| !only_ready || entry.writer.ready(cx.now).is_some())
+            .and_then(|(entry, ledger)| entry.writer.pop(ledger))
         {
-            return false;
+            let outcome = not_admitted(SubmissionRefusal::ProducerEnded, &message);
+            self.ledgers.resolve(cx, &ticket, outcome);
         }
-        let ready = self.writers.by_id.iter_mut().filter_map(|(writer, entry)| {
-            let size = entry.writer.ready(cx.now)?;
-            (entry.producer == id).then_some((*writer, entry, size))
-        });
-        let Some((writer, entry, size)) = ready.min_by_key(|(_, entry, _)| entry.last_submission)
+    }
+
+    /// Fails the buffered rows, and refuses later ones.
+    pub(super) fn end_writer(&mut self, cx: &mut Context, id: WriterId, error: &Error) {
+        self.fail_buffered(cx, id, false, &error.message);
+        if let Some((_, ledger)) = self.writer(id) {
+            ledger.refuse_rows(cx, id.group, error);
+        }
+    }
+
+    /// Fails the batches of a writer that has waited too long for its producer to be restored.
+    pub(super) fn expire_writer(&mut self, cx: &mut Context, id: WriterId, reason: &str) {
+        self.fail_buffered(cx, id, true, reason);
+        self.rejoin_queue(cx, id);
+    }
+
+    /// Gives credit to the next batch of the writer at the head of the queue, if there is enough.
+    pub(super) fn admit_written(&mut self, cx: &mut Context, id: WriterId) -> bool {
+        let entry = self.writers.by_id.get_mut(&id);
+        let endpoint = (entry.as_ref()).and_then(|entry| self.by_id.get_mut(&entry.producer));
+        let (
+            Some(Entry { writer, .. }),
+            Ok(ledger),
+            Some(Endpoint {
+                side: Side::Producer(producer),
+                contract,
+                ..
+            }),
+        ) = (entry, self.ledgers.get(id.ledger), endpoint)
         else {
+            debug_assert!(false, "a writer was freed without leaving the queue");
             return false;
         };
-        let bytes = size.min(usize::try_from(contract.max_batch_bytes).unwrap_or(usize::MAX));
+        writer.obey(contract);
+        let size = writer.ready(cx.now);
+        debug_assert!(size.is_some(), "only a ready writer has a place");
+        let bytes = size.unwrap_or(0).min(contract.batch_limit());
         if !producer.has_credit(contract, bytes) {
             return false;
         }
-        let Some(batch) = entry.writer.pop() else {
-            return false;
-        };
-        let encoded = entry.writer.encode(batch).and_then(|ipc| {
-            let fits = ipc.len() <= bytes;
-            let reason = "it exceeds the limit of the reopened producer";
-            fits.then_some(ipc).ok_or_else(|| reason.to_owned())
-        });
-        match encoded {
-            Ok(ipc) => {
-                entry.last_submission =
-                    producer.insert(contract, ipc, Owner::Writer(writer, batch));
+        match writer.pop(ledger) {
+            Some((ticket, Ok(ipc))) if ipc.len() <= bytes => {
+                producer.insert(contract, ipc, Owner::Ledger(ticket));
                 cx.log.counts.batches_sent = cx.log.counts.batches_sent.saturating_add(1);
             }
-            Err(reason) => {
-                let outcome = not_admitted(SubmissionRefusal::BatchTooLarge, &reason);
-                self.writers.resolve(writer, batch, outcome);
+            Some((ticket, ipc)) => {
+                let reason = ipc.err();
+                let reason =
+                    (reason.as_deref()).unwrap_or("it exceeds the reopened producer's limit");
+                let outcome = not_admitted(SubmissionRefusal::BatchTooLarge, reason);
+                self.ledgers.resolve(cx, &ticket, outcome);
             }
+            None => {}
         }
-        // The batch has left the buffer, which may have room for waiting rows now.
-        if let Some(writer) = self.writers.get(writer) {
-            writer.finish_calls(cx);
-        }
+        self.rejoin_queue(cx, id);
         true
     }
 
-    /// Applies each producer's state to its writers, and completes their calls.
-    pub(super) fn update_writers(&mut self, cx: &mut Context) {
-        for id in self.writers.by_id.keys().copied().collect::<Vec<_>>() {
-            self.update_writer(cx, id);
-            if let Some(writer) = self.writers.get(id) {
-                writer.finish_calls(cx);
-            }
-        }
+    /// Gives up a writer's place. If another batch is ready, it takes the last one.
+    fn rejoin_queue(&mut self, cx: &mut Context, id: WriterId) {
+        self.set_queued(cx, id, false);
+        self.update_writer(cx, id);
     }
 
-    fn update_writer(&mut self, cx: &mut Context, id: WriterId) {
+    fn set_queued(&mut self, cx: &Context, id: WriterId, is_queued: bool) {
         let Some(entry) = self.writers.by_id.get_mut(&id) else {
             return;
         };
-        let deadline = entry.deadline.take();
-        let endpoint = self.by_id.get(&entry.producer);
-        match endpoint.map_or(AttachState::Closed, |endpoint| endpoint.attach_state) {
-            AttachState::Attached(_) => {}
-            AttachState::Interrupted { .. } | AttachState::Restoring(_) => match deadline {
-                Some(deadline) if deadline <= cx.now => {
-                    let reason = "the producer could not be restored within the retry timeout";
-                    self.writers.fail_unsent(id, Some(cx.now), reason);
-                }
-                _ if entry.writer.ready(cx.now).is_some() => {
-                    entry.deadline = Some(deadline.unwrap_or(cx.deadline()));
-                }
-                _ => {}
-            },
+        let side = (self.by_id.get_mut(&entry.producer)).map(|endpoint| &mut endpoint.side);
+        match (side, entry.place, is_queued) {
+            (Some(Side::Producer(producer)), None, true) => {
+                entry.place = Some(producer.enqueue(Waiter::Writer(id), cx.deadline()));
+            }
+            (Some(Side::Producer(producer)), Some(place), false) => {
+                producer.waiters.remove(&place);
+                entry.place = None;
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn update_writers(&mut self, cx: &mut Context) {
+        let lingering = self.writers.lingering.iter();
+        let due = lingering.take_while(|(due, _)| *due <= cx.now);
+        self.writers.changed.extend(due.map(|(_, id)| *id));
+        while let Some(id) = self.writers.changed.pop_first() {
+            self.update_writer(cx, id);
+        }
+    }
+
+    /// Applies the producer's state to a writer, completes its writes, and renews its entries in
+    /// the queue and the indexes.
+    fn update_writer(&mut self, cx: &mut Context, id: WriterId) {
+        let Some(Entry {
+            writer, producer, ..
+        }) = self.writers.by_id.get(&id)
+        else {
+            return; // It was freed after its last change.
+        };
+        let producer = *producer;
+        let mut awaits_start = false;
+        match (self.by_id.get(&producer)).map_or(AttachState::Closed, |e| e.attach_state) {
             AttachState::ReopenRequired(reason, _)
-                if reason.is_restart() && entry.writer.options().reopen =>
+                if reason.is_restart() && writer.options.reopen =>
             {
-                if entry.writer.ready(cx.now).is_some() {
-                    let producer = entry.producer;
-                    self.reopen(cx, None, producer);
-                }
+                awaits_start = true;
             }
             AttachState::ReopenRequired(reason, refusal) => {
-                self.writers.end(id, &reopen_error(reason, refusal));
+                self.end_writer(cx, id, &reopen_error(reason, refusal));
             }
             AttachState::Closing { .. } | AttachState::Closed => {
                 let error = Error::new(ErrorKind::Closed, "the producer was closed");
-                self.writers.end(id, &error);
+                self.end_writer(cx, id, &error);
             }
+            _ => {}
+        }
+        let Some((entry, ledger)) = self.writer(id) else {
+            return debug_assert!(false, "a ledger was freed before its writer");
+        };
+        let is_full = entry.writer.finish_writes(cx, ledger);
+        let is_ready = entry.writer.ready(cx.now).is_some();
+        let timer = entry.writer.lingers_until(cx.now);
+        if let Some(earlier) = std::mem::replace(&mut entry.timer, timer) {
+            self.writers.lingering.remove(&(earlier, id));
+        }
+        self.writers.lingering.extend(timer.map(|due| (due, id)));
+        match is_full {
+            true => self.writers.full.insert(id),
+            false => self.writers.full.remove(&id),
+        };
+        self.set_queued(cx, id, is_ready);
+        if is_ready && awaits_start {
+            self.reopen(cx, None, producer);
         }
     }
 }

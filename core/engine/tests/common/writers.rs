@@ -42,7 +42,7 @@ pub(crate) fn write(writer: WriterId, data: &[u8]) -> Call {
     let row = Row {
         data: Bytes::copy_from_slice(data),
         size: data.len(),
-        overfill: false,
+        cause: None,
     };
     Call::Write(writer, row)
 }

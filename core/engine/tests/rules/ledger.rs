@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nervix_engine::{
-    Awaited, Call, CallId, ConnId, Counts, EndpointId, ErrorKind, FlushId, GroupId, LedgerId,
-    Member, Stop, SubmissionResult, Ticket, Uncertainty,
+    Awaited, Call, CallId, ConnId, Counts, EndpointId, ErrorKind, FlushId, GroupId, Ledger,
+    LedgerId, Member, Stop, SubmissionResult, Ticket, Uncertainty,
 };
 use nervix_wire::types::*;
 
@@ -69,14 +69,32 @@ impl Sender {
     }
 
     fn flush(&mut self) -> FlushId {
-        self.harness.engine.begin_flush(self.ledger)
+        let now = self.harness.time();
+        let flush = self
+            .harness
+            .engine
+            .begin_flush(now, self.ledger, None, false);
+        flush.unwrap()
+    }
+
+    fn ledger(&mut self) -> &mut Ledger {
+        self.harness.engine.ledger(self.ledger).unwrap()
+    }
+
+    fn group_rows(&mut self, group: GroupId) -> Counts {
+        self.harness
+            .engine
+            .group_rows(self.ledger, group)
+            .unwrap()
+            .0
     }
 
     /// Returns the identities of the failures that a flush has collected.
     fn expect_read(&mut self, flush: FlushId) -> Vec<u64> {
-        let failures = self.harness.engine.read_flush(self.ledger, flush);
-        failures
-            .listed()
+        let report = self.ledger().read_flush(flush);
+        report
+            .listed
+            .iter()
             .filter_map(|ticket| ticket.identity())
             .collect()
     }
@@ -173,18 +191,15 @@ fn every_flush_has_the_failures_that_it_waited_for() {
     let calls = flushes.map(|flush| sender.wait(Awaited::Flush(flush)));
     // A flush neither waits for a later batch, nor reports one whose sender has seen it fail.
     let later = sender.send_failing();
-    sender.harness.engine.dismiss(&later);
+    sender.ledger().dismiss(&later);
     sender.send(None);
     assert!(sender.harness.is_waiting(calls[0]));
     sender.fail(request);
-    sender.harness.engine.dismiss(&ticket);
+    sender.ledger().dismiss(&ticket);
     for (flush, call) in flushes.into_iter().zip(calls) {
         sender.harness.result(call).unwrap();
         assert_eq!(sender.expect_read(flush), [1]);
-        sender
-            .harness
-            .engine
-            .acknowledge_flush(sender.ledger, flush);
+        sender.ledger().acknowledge_flush(flush);
     }
     assert_eq!(sender.unreported(), []);
 }
@@ -202,10 +217,7 @@ fn only_failures_that_were_read_are_acknowledged() {
         [1, 2],
         "the host may still be interrupted"
     );
-    sender
-        .harness
-        .engine
-        .acknowledge_flush(sender.ledger, flush);
+    sender.ledger().acknowledge_flush(flush);
     assert_eq!(sender.unreported(), [2]);
 }
 
@@ -214,11 +226,62 @@ fn failures_are_counted_beyond_the_list() {
     let mut sender = Sender::new();
     let tickets: Vec<_> = (0..150).map(|_| sender.send_failing()).collect();
     for index in [0, 149, 149] {
-        sender.harness.engine.dismiss(&tickets[index]);
+        sender.ledger().dismiss(&tickets[index]);
     }
     let flush = sender.flush();
-    let failures = sender.harness.engine.read_flush(sender.ledger, flush);
-    assert_eq!((failures.count(), failures.listed().count()), (148, 99));
+    let report = sender.ledger().read_flush(flush);
+    assert_eq!((report.count, report.listed.len()), (148, 99));
+}
+
+#[test]
+fn least_certain_failure_stands_for_all() {
+    let refused = || batch_refused(SubmissionRefusal::Draining);
+    let failed = || batch_failed(ProcessingFailure::Rejected);
+    let unknown = || batch_unknown(OutcomeUncertainty::OwnerLost);
+    // The replies after some refusals, the batches that are dismissed, and the least certain one.
+    let cases = [
+        (vec![refused()], vec![], None),
+        (vec![failed(), refused()], vec![], Some(0)),
+        (vec![failed(), unknown(), failed()], vec![], Some(1)),
+        (vec![failed(), unknown()], vec![1], Some(0)),
+        (vec![unknown(), failed()], vec![0, 1], None),
+    ];
+    for refusals in [1, 100] {
+        for (replies, dismissed, expected) in cases.clone() {
+            let mut sender = Sender::new();
+            let mut tickets = Vec::new();
+            for reply in std::iter::repeat_with(refused)
+                .take(refusals)
+                .chain(replies)
+            {
+                let (ticket, request) = sender.send(None);
+                sender.harness.reply(sender.conn, request, reply);
+                tickets.push(ticket);
+            }
+            for index in dismissed {
+                sender.ledger().dismiss(&tickets[refusals + index]);
+            }
+            let flush = sender.flush();
+            let example = sender.ledger().read_flush(flush).least_certain.unwrap();
+            let expected = &tickets[expected.map_or(0, |index| refusals + index)];
+            assert_eq!(example.identity(), expected.identity());
+        }
+    }
+}
+
+#[test]
+fn pending_lists_batches_in_flight_and_unreported_failures() {
+    let mut sender = Sender::new();
+    let (_, completed) = sender.send(None);
+    sender.send_failing();
+    sender.send(None);
+    sender.complete(completed);
+    sender.send_failing();
+    let mut after = |identity| sender.ledger().next_pending(identity)?.identity();
+    assert_eq!(
+        [0, 2, 3, 4].map(&mut after),
+        [Some(2), Some(3), Some(4), None]
+    );
 }
 
 #[test]
@@ -226,7 +289,7 @@ fn warnings_are_delayed_and_rate_limited() {
     let mut sender = Sender::new();
     let seen = sender.send_failing();
     assert_eq!(sender.warnings_after(900 * MS), []);
-    sender.harness.engine.dismiss(&seen);
+    sender.ledger().dismiss(&seen);
     assert_eq!(sender.warnings_after(20 * SEC), []);
     sender.send_failing();
     assert_eq!(sender.harness.next_wakeup(), Some(sender.harness.now + SEC));
@@ -260,8 +323,7 @@ fn overdue_batch_is_logged_once() {
 #[test]
 fn group_returns_batches_as_they_finish() {
     let mut sender = Sender::new();
-    let ledger = sender.ledger;
-    let group = sender.harness.engine.open_group(ledger);
+    let group = sender.ledger().open_group();
     let call = sender.wait(Awaited::Group(group));
     let (_, first) = sender.send(member(group, 7));
     let (_, second) = sender.send(member(group, 8));
@@ -269,15 +331,14 @@ fn group_returns_batches_as_they_finish() {
     sender.fail(second);
     sender.harness.result(call).unwrap();
     sender.complete(first);
-    let engine = &mut sender.harness.engine;
-    let tags = [0, 0, 8, 8, 7].map(|taken| engine.next_finished(ledger, group, taken));
+    let tags = [0, 0, 8, 8, 7].map(|taken| sender.ledger().next_finished(group, taken));
     assert_eq!(tags, [Some(8), Some(8), Some(7), Some(7), None]);
     let rows = Counts {
         completed: 10,
         failed: 10,
         ..Counts::default()
     };
-    assert_eq!(engine.group_rows(ledger, group), rows);
+    assert_eq!(sender.group_rows(group), rows);
     assert_eq!(sender.unreported(), []);
 }
 
@@ -286,7 +347,7 @@ fn group_returns_batches_as_they_finish() {
 fn closed_group_sends_nothing_more() {
     let mut sender = Sender::new();
     let (conn, ledger) = (sender.conn, sender.ledger);
-    let group = sender.harness.engine.open_group(ledger);
+    let group = sender.ledger().open_group();
     let (sent, request) = sender.send(member(group, 1));
     sender.harness.frame(
         conn,
@@ -310,7 +371,7 @@ fn closed_group_sends_nothing_more() {
         unknown: 10,
         ..Counts::default()
     };
-    assert_eq!(sender.harness.engine.group_rows(ledger, group), rows);
+    assert_eq!(sender.group_rows(group), rows);
 }
 
 #[test]

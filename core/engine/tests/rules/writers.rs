@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nervix_engine::{
-    Call, CallId, CallResult, ConnId, EndpointId, Engine, ErrorKind, Flush, Now, Receipt, Row,
-    Stop, SubmissionResult, WriterEvent, WriterId, WriterOptions,
+    Awaited, Call, CallId, CallResult, ConnId, EndpointId, Engine, ErrorKind, FlushId, Ledger, Now,
+    Row, Stop, SubmissionResult, Ticket, WriterId, WriterOptions,
 };
 use nervix_wire::types::*;
 
@@ -26,7 +26,11 @@ impl Setup {
         let (mut harness, conn) = Harness::connected();
         let (producer, open_id) = harness.producer(conn);
         let now = harness.time();
-        let writer = harness.engine.add_writer(now, producer, options, encoder());
+        let engine = &mut harness.engine;
+        let ledger = engine.open_ledger("d.i");
+        let writer = engine
+            .add_writer(now, producer, ledger, options, encoder())
+            .unwrap();
         Self {
             harness,
             conn,
@@ -43,6 +47,61 @@ impl Setup {
         })
     }
 
+    /// Adds a writer of the same producer, and makes it the current one. Returns the previous.
+    fn add_writer(&mut self, options: WriterOptions) -> WriterId {
+        let producer = self.producer;
+        let added = self.enter(|engine, now, id| {
+            engine.add_writer(now, producer, id.ledger, options, encoder())
+        });
+        std::mem::replace(&mut self.writer, added.unwrap())
+    }
+
+    fn ledger(&mut self) -> &mut Ledger {
+        self.harness.engine.ledger(self.writer.ledger).unwrap()
+    }
+
+    fn submit(&mut self, batch: &str) -> CallId {
+        let ticket = Ticket::new(self.writer.ledger, None);
+        let batch = batch.to_owned().into();
+        self.harness
+            .call(Call::SubmitTicket(self.producer, batch, ticket))
+    }
+
+    fn set_admission(&mut self, state: ProducerAdmission) {
+        self.harness
+            .frame(self.conn, admission(self.open_id, state));
+    }
+
+    /// Returns the completed, not admitted, unknown and pending rows.
+    fn rows(&mut self) -> [u64; 4] {
+        let rows = self.enter(|engine, _, id| engine.group_rows(id.ledger, id.group));
+        let (rows, pending) = rows.unwrap();
+        [rows.completed, rows.not_admitted, rows.unknown, pending]
+    }
+
+    fn abort(&mut self) {
+        self.enter(|engine, now, id| engine.close_group(now, id.ledger, id.group));
+    }
+
+    /// Writes a row as the handler of a failure does.
+    fn start_rewrite(&mut self, cause: &Arc<Ticket>, row: &str) -> CallId {
+        let row = Row {
+            data: row.to_owned().into(),
+            size: row.len(),
+            cause: Some(Arc::clone(cause)),
+        };
+        self.harness.call(Call::Write(self.writer, row))
+    }
+
+    /// Fails a batch, and handles that by writing another row.
+    fn fail_and_rewrite(&mut self, request: u64, row: &str) -> CallId {
+        self.reply(request, batch_failed(ProcessingFailure::Rejected));
+        let failure = self.enter(Engine::take_failure).unwrap();
+        let call = self.start_rewrite(&failure, row);
+        self.enter(|engine, now, _| engine.settle_failure(now, &failure, true));
+        call
+    }
+
     fn enter<R>(&mut self, f: impl FnOnce(&mut Engine, Now, WriterId) -> R) -> R {
         let now = self.harness.time();
         let result = f(&mut self.harness.engine, now, self.writer);
@@ -54,14 +113,14 @@ impl Setup {
         self.harness.call(write(self.writer, row.as_bytes()))
     }
 
-    fn receipt(&mut self, call: CallId) -> Arc<Receipt> {
+    fn receipt(&mut self, call: CallId) -> Arc<Ticket> {
         match self.harness.result(call) {
             Ok(CallResult::Written(receipt)) => receipt,
             other => panic!("{other:?}"),
         }
     }
 
-    fn write(&mut self, row: &str) -> Arc<Receipt> {
+    fn write(&mut self, row: &str) -> Arc<Ticket> {
         let call = self.start_write(row);
         self.receipt(call)
     }
@@ -86,21 +145,40 @@ impl Setup {
 
     fn settle(&mut self, handled: bool) {
         let failure = self.enter(Engine::take_failure).unwrap();
-        self.enter(|engine, now, id| engine.settle_failure(now, id, &failure, handled));
+        self.enter(|engine, now, _| engine.settle_failure(now, &failure, handled));
     }
 
-    fn flush(&mut self) -> (Flush, CallId) {
-        let mut flush = Flush::default();
-        self.enter(|engine, now, id| engine.flush_writer(now, id, &mut flush));
-        let event = WriterEvent::AllFinished(flush.last_batch());
-        (
-            flush,
-            self.harness.call(Call::AwaitWriter(self.writer, event)),
-        )
+    fn flush(&mut self) -> (FlushId, CallId) {
+        self.begin_flush(Some(self.writer), false)
+    }
+
+    fn begin_flush(&mut self, writer: Option<WriterId>, closes: bool) -> (FlushId, CallId) {
+        let scope = writer.map(|writer| writer.group);
+        let flush = self.enter(|engine, now, id| engine.begin_flush(now, id.ledger, scope, closes));
+        let flush = flush.unwrap();
+        let call = Call::Await(self.writer.ledger, Awaited::Flush(flush));
+        (flush, self.harness.call(call))
+    }
+
+    /// Ends a flush, and returns the rows of the batches that it reports.
+    fn reported(&mut self, (flush, call): (FlushId, CallId)) -> Vec<String> {
+        self.harness.result(call).unwrap();
+        let report = self.ledger().read_flush(flush);
+        self.ledger().acknowledge_flush(flush);
+        let contents = report.listed.iter().map(|ticket| ticket.failed_ipc());
+        let contents = contents.map(|rows| rows.map_or(&b"submitted"[..], |rows| rows));
+        contents
+            .map(|rows| String::from_utf8_lossy(rows).into())
+            .collect()
+    }
+
+    fn unreported(&mut self, writer: Option<WriterId>) -> Vec<String> {
+        let flush = self.begin_flush(writer, false);
+        self.reported(flush)
     }
 }
 
-fn is_not_admitted(receipt: &Receipt) -> bool {
+fn is_not_admitted(receipt: &Ticket) -> bool {
     let outcome = receipt.outcome().unwrap();
     matches!(outcome.result, SubmissionResult::NotAdmitted(_))
 }
@@ -110,11 +188,11 @@ fn batch_is_sent_after_linger_or_when_full() {
     let mut setup = Setup::new(options());
     let first = setup.write("a");
     setup.harness.advance(LINGER - 1);
-    assert!(setup.enter(|engine, _, id| engine.append_row(id, first.batch(), b"b", 1)));
+    assert!(setup.enter(|engine, _, id| engine.append_row(id, first.tag(), b"b", 1)));
     setup.harness.sends_nothing(setup.conn);
     setup.harness.advance(1);
     let request = setup.sends("ab");
-    assert!(!setup.enter(|engine, _, id| engine.append_row(id, first.batch(), b"x", 1)));
+    assert!(!setup.enter(|engine, _, id| engine.append_row(id, first.tag(), b"x", 1)));
     setup.reply(request, batch_completed());
     assert_eq!(first.outcome().unwrap().result, SubmissionResult::Completed);
 
@@ -168,21 +246,111 @@ fn ordered_writer_waits_for_a_retried_batch() {
     setup.sends("b");
 }
 
+// rule: P-4
 #[test]
-fn writer_and_submits_take_turns() {
+fn credit_is_first_come_first_served() {
     let mut setup = Setup::single_rows();
     for row in ["a", "b", "c", "d"] {
         setup.write(row);
     }
-    let submits = ["1", "2"].map(|batch| Call::Submit(setup.producer, batch.into()));
-    let [first, second] = submits.map(|call| setup.harness.call(call));
-    let requests = [setup.sends("a"), setup.sends("b")];
-    setup.reply(requests[0], batch_completed());
-    setup.sends("1");
-    setup.harness.submitted(first);
-    setup.reply(requests[1], batch_completed());
-    setup.sends("c");
-    assert!(setup.harness.is_waiting(second));
+    setup.submit("1");
+    setup.add_writer(WriterOptions {
+        batch_rows: 1,
+        ..options()
+    });
+    setup.write("x");
+    setup.write("y");
+    let cancelled = setup.submit("cancelled");
+    setup.submit("2");
+    setup.harness.stop(cancelled, Stop::Cancelled);
+    let mut requests = vec![setup.sends("a"), setup.sends("b")];
+    // A writer has one place, and its next batch goes to the end.
+    for batch in ["c", "1", "x", "2", "d", "y"] {
+        setup.reply(requests.remove(0), batch_completed());
+        requests.push(setup.sends(batch));
+        setup.harness.sends_nothing(setup.conn);
+    }
+}
+
+// rule: P-4
+#[test]
+fn small_batches_do_not_pass_a_large_one() {
+    // The credit is 1000 bytes.
+    let [first, large] = ["a", "1"].map(|content| content.repeat(600));
+    for is_cancelled in [false, true] {
+        let mut setup = Setup::single_rows();
+        setup.submit(&first);
+        let request = setup.sends(&first);
+        let call = setup.submit(&large);
+        setup.write("b");
+        setup.harness.sends_nothing(setup.conn);
+        if is_cancelled {
+            setup.harness.stop(call, Stop::Deadline);
+        } else {
+            setup.reply(request, batch_completed());
+            setup.sends(&large);
+        }
+        setup.sends("b");
+    }
+}
+
+#[test]
+fn writer_that_cannot_send_holds_nobody_up() {
+    let mut setup = Setup::new(WriterOptions {
+        batch_rows: 1,
+        ordered: true,
+        ..options()
+    });
+    setup.write("a");
+    let first = setup.sends("a");
+    setup.write("b");
+    setup.submit("1");
+    let second = setup.sends("1");
+    setup.set_admission(ProducerAdmission::Suspended);
+    setup.reply(first, batch_completed());
+    setup.reply(second, batch_completed());
+    let call = setup.submit("2");
+    setup.harness.submitted(call);
+    setup.set_admission(ProducerAdmission::Open);
+    setup.sends("2");
+    setup.sends("b");
+}
+
+// rule: P-8, B-16
+#[test]
+fn rows_outlast_whatever_ends_a_suspended_attachment() {
+    let endings = [
+        None,
+        Some(ProducerEndReason::Relocated),
+        Some(ProducerEndReason::DomainStopped),
+    ];
+    for ending in endings {
+        let mut setup = Setup::new(WriterOptions {
+            reopen: true,
+            ..options()
+        });
+        setup.set_admission(ProducerAdmission::Suspended);
+        for row in ["a", "b"] {
+            setup.write(row);
+            setup.harness.advance(2 * LINGER);
+        }
+        match ending {
+            Some(reason) => {
+                setup
+                    .harness
+                    .frame(setup.conn, producer_ended(setup.open_id, reason));
+                let due = setup.harness.next_wakeup().unwrap();
+                setup.harness.advance(due - setup.harness.now);
+            }
+            None => {
+                setup.harness.lose(setup.conn);
+                setup.conn = setup.harness.reconnected();
+            }
+        }
+        let (request, _) = setup.harness.expect_open_ingestor(setup.conn);
+        setup.reply(request, producer_opened(ingestor("d", "i")));
+        setup.sends("ab");
+    }
 }
 
 #[test]
@@ -209,16 +377,121 @@ fn every_flush_that_waited_reports_the_failure() {
     setup.reply(request, batch_failed(ProcessingFailure::Rejected));
     assert!(setup.harness.is_waiting(flushes[0].1));
     setup.settle(false);
-    for (flush, call) in &flushes {
-        setup.harness.result(*call).unwrap();
-        setup.enter(|engine, _, id| engine.acknowledge_writer_flush(id, flush));
-        let failures = flush.failures();
-        let rows: Vec<_> = failures.listed().map(|failure| &failure.rows).collect();
-        assert_eq!(rows, [b"a"]);
+    for flush in flushes {
+        assert_eq!(setup.reported(flush), ["a", "later"]);
     }
-    let failures = setup.flush().0.failures();
-    let rows: Vec<_> = failures.listed().map(|failure| &failure.rows).collect();
-    assert_eq!(rows, [b"later"]);
+    assert!(setup.unreported(None).is_empty());
+}
+
+#[test]
+fn writer_flush_answers_only_for_its_writer() {
+    let mut setup = Setup::single_rows();
+    setup.fail("a");
+    setup.settle(false);
+    let first = setup.add_writer(WriterOptions {
+        batch_rows: 1,
+        ..options()
+    });
+    setup.fail("b");
+    let second = setup.writer.group;
+    assert_eq!(setup.ledger().next_failing(first.group), Some(second));
+    setup.submit("1");
+    let request = setup.sends("1");
+    assert_eq!(setup.unreported(Some(first)), ["a"]);
+    setup.settle(false);
+    assert_eq!(setup.ledger().next_failing(first.group), None);
+    setup.reply(request, batch_failed(ProcessingFailure::Rejected));
+    assert_eq!(setup.unreported(None), ["b", "submitted"]);
+    assert!(setup.unreported(Some(setup.writer)).is_empty());
+}
+
+#[test]
+fn closed_writer_keeps_its_failures_to_itself() {
+    let mut setup = Setup::new(options());
+    setup.set_admission(ProducerAdmission::Suspended);
+    setup.write("a");
+    let earlier = setup.begin_flush(None, false);
+    setup.abort();
+    let later = setup.begin_flush(None, false);
+    setup.settle(false);
+    assert!(setup.reported(later).is_empty());
+    assert_eq!(setup.unreported(Some(setup.writer)), ["a"]);
+    assert_eq!(setup.reported(earlier), ["a"]);
+}
+
+#[test]
+fn flush_waits_for_one_round_of_retries() {
+    for (whole_ledger, retry_fails) in [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let mut setup = Setup::new(options());
+        setup.write("a");
+        let flush = setup.begin_flush((!whole_ledger).then_some(setup.writer), false);
+        let request = setup.sends("a");
+        setup.fail_and_rewrite(request, "b");
+        // The retry does not linger.
+        let request = setup.sends("b");
+        // Neither do another thread's rows prolong the flush, nor does a third round.
+        setup.write("other");
+        assert!(setup.harness.is_waiting(flush.1));
+        if retry_fails {
+            setup.fail_and_rewrite(request, "c");
+            assert_eq!(setup.reported(flush), ["b"]);
+        } else {
+            setup.reply(request, batch_completed());
+            assert!(setup.reported(flush).is_empty());
+        }
+    }
+}
+
+#[test]
+fn only_the_ledgers_flush_follows_a_retry_to_another_writer() {
+    let mut setup = Setup::single_rows();
+    setup.fail("a");
+    let flushes = [setup.flush(), setup.begin_flush(None, false)];
+    let failure = setup.enter(Engine::take_failure).unwrap();
+    setup.add_writer(options());
+    setup.start_rewrite(&failure, "b");
+    setup.enter(|engine, now, _| engine.settle_failure(now, &failure, true));
+    assert!(setup.reported(flushes[0]).is_empty());
+    assert!(setup.harness.is_waiting(flushes[1].1));
+    let request = setup.sends("b");
+    setup.reply(request, batch_completed());
+    assert!(setup.reported(flushes[1]).is_empty());
+}
+
+#[test]
+fn closing_writer_accepts_only_one_round_of_retries() {
+    let mut setup = Setup::new(options());
+    setup.set_admission(ProducerAdmission::Suspended);
+    let batch = setup.write("a").tag();
+    let flush = setup.begin_flush(Some(setup.writer), true);
+    assert!(!setup.enter(|engine, _, id| engine.append_row(id, batch, b"x", 1)));
+    let call = setup.start_write("x");
+    setup.harness.fails(call, ErrorKind::Closed);
+    setup.set_admission(ProducerAdmission::Open);
+    let request = setup.sends("a");
+    setup.fail_and_rewrite(request, "b");
+    let request = setup.sends("b");
+    let call = setup.fail_and_rewrite(request, "c");
+    setup.harness.fails(call, ErrorKind::Closed);
+    assert_eq!(setup.reported(flush), ["b"]);
+}
+
+#[test]
+fn freed_writer_leaves_its_failures_to_a_waiting_flush() {
+    let mut setup = Setup::single_rows();
+    for row in ["a", "b", "c", "d"] {
+        setup.write(row);
+    }
+    let full = setup.start_write("e");
+    let flush = setup.begin_flush(None, false);
+    let submit = setup.submit("1");
+    setup.enter(|engine, now, id| engine.free_group(now, id.ledger, id.group));
+    setup.harness.fails(full, ErrorKind::Closed);
+    assert_eq!(setup.reported(flush), ["a", "b", "c", "d"]);
+    let request = setup.sends("a");
+    setup.reply(request, batch_completed());
+    setup.harness.submitted(submit);
 }
 
 #[test]
@@ -230,8 +503,9 @@ fn failures_need_bounded_memory() {
         setup.fail("a");
         setup.settle(false);
     }
-    let failures = setup.flush().0.failures();
-    assert_eq!((failures.listed().count(), failures.count()), (100, 150));
+    let (flush, _) = setup.flush();
+    let report = setup.ledger().read_flush(flush);
+    assert_eq!((report.listed.len(), report.count), (100, 150));
 
     setup.fail("b");
     setup.fail("c");
@@ -242,16 +516,18 @@ fn failures_need_bounded_memory() {
 }
 
 #[test]
-fn untaken_failure_closes_the_fast_path() {
+fn unsettled_failure_closes_the_fast_path() {
     let mut setup = Setup::new(options());
     setup.write("a");
     setup.flush();
     let request = setup.sends("a");
-    let batch = setup.write("b").batch();
+    let batch = setup.write("b").tag();
     setup.reply(request, batch_failed(ProcessingFailure::Rejected));
     assert!(setup.harness.engine.take_new_failure());
     assert!(!setup.enter(|engine, _, id| engine.append_row(id, batch, b"c", 1)));
-    setup.settle(true);
+    let failure = setup.enter(Engine::take_failure).unwrap();
+    assert!(!setup.enter(|engine, _, id| engine.append_row(id, batch, b"c", 1)));
+    setup.enter(|engine, now, _| engine.settle_failure(now, &failure, true));
     assert!(setup.enter(|engine, _, id| engine.append_row(id, batch, b"c", 1)));
 }
 
@@ -291,7 +567,7 @@ fn abort_withdraws_batches_that_wait_for_admission() {
     let suspended = admission(setup.open_id, ProducerAdmission::Suspended);
     setup.harness.frame(setup.conn, suspended);
     let unsent = [setup.write("b"), setup.write("c")];
-    setup.enter(Engine::abort_writer);
+    setup.abort();
     assert!(unsent.iter().all(|receipt| is_not_admitted(receipt)));
     let open = admission(setup.open_id, ProducerAdmission::Open);
     setup.harness.frame(setup.conn, open);
@@ -299,11 +575,7 @@ fn abort_withdraws_batches_that_wait_for_admission() {
     setup.harness.sends_nothing(setup.conn);
     let result = sent.outcome().unwrap().result;
     assert!(matches!(result, SubmissionResult::OutcomeUnknown(_)));
-    let stats = setup.enter(|engine, _, id| engine.writer_stats(id));
-    assert_eq!(
-        (stats.completed, stats.unknown, stats.not_admitted),
-        (0, 1, 2)
-    );
+    assert_eq!(setup.rows(), [0, 2, 1, 0]);
 }
 
 #[test]
@@ -314,6 +586,13 @@ fn stopped_domain_ends_the_writer() {
     setup.harness.frame(setup.conn, ended);
     assert!(is_not_admitted(&receipt));
     let call = setup.start_write("b");
+    setup.harness.fails(call, ErrorKind::ReopenRequired);
+    // A wait for failures ends with the same error, once they are all taken.
+    let wait = Call::Await(setup.writer.ledger, Awaited::Group(setup.writer.group));
+    let call = setup.harness.call(wait.clone());
+    setup.harness.result(call).unwrap();
+    setup.settle(true);
+    let call = setup.harness.call(wait);
     setup.harness.fails(call, ErrorKind::ReopenRequired);
 }
 
@@ -339,8 +618,11 @@ fn rows_wait_for_start_with_reopen() {
     let (request, _) = setup.harness.expect_open_ingestor(setup.conn);
     let mut restarted = ingestor("d", "i");
     restarted.generation += 1;
+    restarted.max_batch_rows = 1;
     setup.reply(request, producer_opened(restarted));
     setup.sends("a");
+    setup.write("b");
+    setup.sends("b");
 }
 
 #[test]
@@ -349,29 +631,21 @@ fn closed_session_resolves_every_row() {
     for row in ["a", "b", "c"] {
         setup.write(row);
     }
-    let call = Call::AwaitWriter(setup.writer, WriterEvent::AllResolved(3));
-    let call = setup.harness.call(call);
+    assert_eq!(setup.rows(), [0, 0, 0, 3]);
     setup.harness.shut_down();
-    setup.harness.result(call).unwrap();
-    let stats = setup.enter(|engine, _, id| engine.writer_stats(id));
-    assert_eq!(
-        (stats.pending, stats.unknown, stats.not_admitted),
-        (0, 2, 1)
-    );
+    assert_eq!(setup.rows(), [0, 1, 2, 0]);
 }
 
 #[test]
-fn overfilling_write_overtakes_those_that_wait() {
+fn handlers_write_overtakes_those_that_wait() {
     let mut setup = Setup::single_rows();
     setup.fail("a");
+    let failure = setup.enter(Engine::take_failure).unwrap();
     setup.fail("b");
-    setup.start_write("c");
-    let row = Row {
-        data: "d".into(),
-        size: 1,
-        overfill: true,
-    };
-    let call = setup.harness.call(Call::Write(setup.writer, row));
-    assert_eq!(setup.receipt(call).batch(), 3);
+    setup.fail("c");
+    let waiting = setup.start_write("x");
+    let call = setup.start_rewrite(&failure, "d");
+    assert_eq!(setup.receipt(call).tag(), 4);
     setup.sends("d");
+    assert!(setup.harness.is_waiting(waiting));
 }

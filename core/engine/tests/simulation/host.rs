@@ -151,6 +151,14 @@ impl World {
         self.host.calls.values().any(|call| predicate(&call.action))
     }
 
+    pub(crate) fn waiting_actions(&self) -> Vec<Action> {
+        self.host
+            .calls
+            .values()
+            .map(|call| call.action.clone())
+            .collect()
+    }
+
     /// Whether a call for the same is waiting.
     pub(crate) fn is_waiting(&self, action: &Action) -> bool {
         self.any_waiting(|other| match (other, action) {
@@ -222,6 +230,9 @@ impl World {
             },
             other => self.endpoint_call(&other),
         };
+        if let Call::Submit(producer, _) | Call::SubmitTicket(producer, ..) = action {
+            self.queue_submit(producer, call);
+        }
         self.engine.call(self.time(), call, action);
         self.pump();
         call
@@ -684,6 +695,12 @@ impl World {
             .calls
             .remove(&call)
             .unwrap_or_else(|| panic!("{call:?} answered twice, or never made"));
+        if matches!(
+            pending_call.action,
+            Action::Submit(..) | Action::SubmitTicket(..)
+        ) {
+            self.dequeue_submit(call, result.is_ok());
+        }
         if let Err(error) = &result {
             assert!(!error.message.is_empty() && !error.message.contains('\n'));
             let is_online = self.engine.connection().0 == Connection::Online;

@@ -69,7 +69,7 @@ impl World {
             Ledger {
                 id,
                 batches: Vec::new(),
-                group: self.engine.open_group(id),
+                group: self.engine.ledger(id).unwrap().open_group(),
                 flushes: BTreeMap::new(),
             }
         })
@@ -78,11 +78,12 @@ impl World {
     /// Performs a random action on the ledger.
     pub(crate) fn use_ledger(&mut self, handle: usize, content: Bytes) {
         let &mut Ledger { id, group, .. } = self.ledger();
-        let is_overdue = |action: &Action| match action {
-            Action::Await(awaited) => self.engine.is_ready(id, *awaited),
-            _ => false,
-        };
-        assert!(!self.any_waiting(is_overdue), "a lost wake-up");
+        for action in self.waiting_actions() {
+            if let Action::Await(awaited) = action {
+                let result = self.engine.ledger(id).unwrap().poll(awaited);
+                assert!(result.is_none(), "a lost wake-up");
+            }
+        }
         match self.rng.within(0, 100) {
             0..=2 => self.close_group(),
             3..=9 => self.collect_group(),
@@ -144,7 +145,8 @@ impl World {
             batch.dismissed = true;
             batch.ignored |= batch.is_in_flight();
             let ticket = Arc::clone(&batch.ticket);
-            self.engine.dismiss(&ticket);
+            let id = self.ledger().id;
+            self.engine.ledger(id).unwrap().dismiss(&ticket);
         }
     }
 
@@ -155,7 +157,10 @@ impl World {
             known: ledger.select(|_, batch| batch.reported || batch.dismissed),
         };
         let id = ledger.id;
-        let id = self.engine.begin_flush(id);
+        let id = self
+            .engine
+            .begin_flush(self.time(), id, None, false)
+            .unwrap();
         self.ledger().flushes.insert(id, flush);
         self.start(Action::Await(Awaited::Flush(id)));
     }
@@ -182,15 +187,15 @@ impl World {
             let is_answerable = submitted.contains(&index) || !batch.dismissed;
             batch.is_failure() && is_answerable && !known.contains(&index)
         });
-        let failures = self.engine.read_flush(ledger.id, id);
-        assert_eq!(failures.count(), expected.len() as u64, "{expected:?}");
-        for ticket in failures.listed() {
+        let failures = self.engine.ledger(ledger.id).unwrap().read_flush(id);
+        assert_eq!(failures.count, expected.len() as u64, "{expected:?}");
+        for ticket in &failures.listed {
             let is_same = |index: &usize| Arc::ptr_eq(&ledger.batches[*index].ticket, ticket);
             assert!(expected.iter().any(is_same), "a flush lists {ticket:?}");
         }
         // Otherwise the host was interrupted, and a later flush must report them.
         if self.rng.chance(80.0) {
-            self.engine.acknowledge_flush(ledger.id, id);
+            self.engine.ledger(ledger.id).unwrap().acknowledge_flush(id);
             for index in expected {
                 ledger.batches[index].reported = true;
             }
@@ -201,7 +206,8 @@ impl World {
     fn collect_group(&mut self) {
         let ledger = self.ledger.as_mut().unwrap();
         let mut taken = u64::MAX;
-        while let Some(tag) = self.engine.next_finished(ledger.id, ledger.group, taken) {
+        let account = self.engine.ledger(ledger.id).unwrap();
+        while let Some(tag) = account.next_finished(ledger.group, taken) {
             let batch = &mut ledger.batches[tag as usize];
             assert_eq!(batch.group, Some(ledger.group));
             assert!(batch.ticket.outcome().is_some() && !batch.reported);
@@ -220,7 +226,10 @@ impl World {
                 None => {}
             }
         }
-        assert_eq!(self.engine.group_rows(ledger.id, ledger.group), rows);
+        assert_eq!(
+            self.engine.group_rows(ledger.id, ledger.group).unwrap().0,
+            rows
+        );
     }
 
     /// Closes the group, and opens the next one.
@@ -235,7 +244,7 @@ impl World {
         self.pump();
         self.collect_group();
         self.engine.free_group(now, id, group);
-        self.ledger().group = self.engine.open_group(id);
+        self.ledger().group = self.engine.ledger(id).unwrap().open_group();
     }
 
     /// Returns whether a batch is waiting for credit or in flight.

@@ -18,6 +18,7 @@ mod archives;
 mod clocks;
 mod cluster;
 mod endpoints;
+mod fairness;
 mod host;
 mod ledger;
 mod transactions;

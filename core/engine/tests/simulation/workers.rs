@@ -131,6 +131,9 @@ impl World {
                 send_record.in_flight = true;
                 send_record.last = None;
                 workers.requests.insert((conn, id), submit.batch.clone());
+                if let Some(writer) = self.writer_of(&submit.batch).filter(|_| !is_resend) {
+                    self.dequeue_writer(writer);
+                }
             }
             _ => {}
         }
@@ -188,7 +191,8 @@ impl World {
     fn content(&mut self) -> Bytes {
         self.workers.serial += 1;
         let mut bytes = content(self.workers.serial).to_vec();
-        let padding = self.rng.within(0, 300) as usize;
+        let limit = if self.rng.chance(20.0) { 650 } else { 300 };
+        let padding = self.rng.within(0, limit) as usize;
         bytes.resize(bytes.len() + padding, b' ');
         bytes.into()
     }

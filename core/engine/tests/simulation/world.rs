@@ -1,6 +1,6 @@
 //! Simulated time, a network and its faults around an engine, a host and a cluster.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use nervix_engine::{
@@ -14,6 +14,7 @@ use crate::cluster::{uri, Cluster, FaultRates, Session};
 use crate::common::frames::*;
 use crate::common::invariants::{verb, Invariants};
 use crate::common::{Rng, EPOCH, MS, SEC};
+use crate::fairness::Waiter;
 use crate::host::Host;
 use crate::ledger::Ledger;
 use crate::workers::Workers;
@@ -56,6 +57,8 @@ pub(crate) struct Stats {
     pub opened: u64,
     pub submitted: u64,
     pub tickets: u64,
+    /// How often a writer got credit while others waited.
+    pub passed: u64,
     pub written: u64,
     pub retried: u64,
     pub resolved: u64,
@@ -95,6 +98,7 @@ impl Stats {
         self.opened += other.opened;
         self.submitted += other.submitted;
         self.tickets += other.tickets;
+        self.passed += other.passed;
         self.written += other.written;
         self.retried += other.retried;
         self.resolved += other.resolved;
@@ -174,6 +178,10 @@ pub(crate) struct World {
     pub archives: Archives,
     pub ledger: Option<Ledger>,
     pub writers: Vec<Writer>,
+    /// The batches that failed in their writer, by its index and their tag.
+    pub failed_unsent: BTreeSet<(usize, u64)>,
+    /// Those who wait for credit.
+    pub waiters: Vec<Waiter>,
     pub mix: Mix,
     /// When each request was sent, counted over all of them.
     pub order: HashMap<(ConnId, u64), u64>,
@@ -185,8 +193,8 @@ pub(crate) struct World {
     latency: u64,
     /// The frames of a read that the engine has yet to receive.
     read: Vec<Input>,
-    /// Whether that read has a malformed frame, after which the engine ignores the rest (F-8).
-    read_has_garbage: bool,
+    /// Whether that read has a malformed frame (F-8) or the session's end. The rest is ignored.
+    read_has_ended: bool,
     wake_at: Option<u64>,
     pub request_timeout: u64,
     pub retry_timeout: u64,
@@ -236,7 +244,7 @@ impl World {
             verbose,
             trace: VecDeque::new(),
             read: Vec::new(),
-            read_has_garbage: false,
+            read_has_ended: false,
             latency: *[MS, 5 * MS, 50 * MS, 300 * MS].get(rng.index(4)).unwrap(),
             cuts: 70.0 * scale,
             odds: FaultRates {
@@ -260,6 +268,8 @@ impl World {
             archives: Archives::default(),
             ledger: None,
             writers: Vec::new(),
+            failed_unsent: BTreeSet::new(),
+            waiters: Vec::new(),
             mix,
             order: HashMap::new(),
             sent: 0,
@@ -496,6 +506,7 @@ impl World {
                 Output::Forget { .. } => {}
             }
         }
+        self.check_unsent_rows();
         let Some(wake) = self.next_wakeup() else {
             return;
         };
@@ -625,8 +636,10 @@ impl World {
             conn,
             &Frame::copy_from(frame).in_dialect(self.links[&conn].dialect),
         );
-        let finished = self.links[&conn].finished || self.read_has_garbage;
-        self.read_has_garbage |= message.is_err();
+        let finished = self.links[&conn].finished || self.read_has_ended;
+        self.read_has_ended |= (message.as_ref()).map_or(true, |message| {
+            matches!(message.body, ServerBody::SessionEnding(_))
+        });
         self.note(|| match &message {
             Ok(ServerMessage {
                 body: ServerBody::SubscriptionRows(rows),
@@ -671,7 +684,7 @@ impl World {
             self.schedule(self.now + wait, SimEvent::Writable(conn));
         }
         let inputs = std::mem::take(&mut self.read);
-        self.read_has_garbage = false;
+        self.read_has_ended = false;
         self.engine.inputs(self.time(), inputs);
         self.pump();
     }

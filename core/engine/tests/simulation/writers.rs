@@ -1,42 +1,59 @@
-//! The simulated host's writers. Every accepted row must end in the state that the wire shows.
+//! The simulated host's writers. Every accepted row must end in the state that the wire shows,
+//! and must stay in its writer until it can be sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use nervix_engine::{
-    CallResult, EndpointId, Error, ErrorKind, Flush, Receipt, SubmissionResult, WriterId,
-    WriterOptions,
+    CallResult, EndpointId, EndpointState, Error, ErrorKind, ReopenReason, SubmissionResult,
+    Ticket, WriterId, WriterOptions,
 };
 
 use crate::common::writers::{encoder, options};
 use crate::host::Action;
 use crate::world::World;
 
+const WRITERS_PER_PRODUCER: usize = 3;
+
 pub(crate) struct Writer {
     pub id: WriterId,
-    producer: EndpointId,
-    /// The receipt, the rows and the number of rows of each batch.
-    batches: BTreeMap<u64, (Arc<Receipt>, Vec<u8>, u64)>,
+    pub producer: EndpointId,
+    options: WriterOptions,
+    /// The ticket, the rows and the number of rows of each batch.
+    batches: BTreeMap<u64, (Arc<Ticket>, Vec<u8>, u64)>,
     failures: u64,
     aborted: bool,
+    /// The latest time at which the producer was seen attached.
+    attached_at: u64,
+    /// The batches up to this one have an outcome, and were checked by `check_unsent_rows`.
+    checked: u64,
 }
 
 impl World {
     /// Performs a random action on a writer of this producer.
     pub(crate) fn use_writer(&mut self, producer: EndpointId, row: Bytes) {
         let now = self.time();
-        let mut writers = self.writers.iter();
-        let Some(index) = writers.position(|writer| writer.producer == producer && !writer.aborted)
-        else {
+        let is_open = |writer: &Writer| writer.producer == producer && !writer.aborted;
+        let open = (0..self.writers.len()).filter(|index| is_open(&self.writers[*index]));
+        let open: Vec<usize> = open.collect();
+        let Some(&index) = open.get(self.rng.index(WRITERS_PER_PRODUCER)) else {
+            let ledger = self.engine.open_ledger("d0.i");
             let options = WriterOptions {
+                batch_bytes: self.rng.within(50, 400) as usize,
                 ordered: self.rng.chance(30.0),
                 reopen: self.rng.chance(40.0),
                 ..options()
             };
+            let id = self
+                .engine
+                .add_writer(now, producer, ledger, options.clone(), encoder());
             self.writers.push(Writer {
-                id: self.engine.add_writer(now, producer, options, encoder()),
+                id: id.unwrap(),
                 producer,
+                options,
+                attached_at: 0,
+                checked: 0,
                 batches: BTreeMap::new(),
                 failures: 0,
                 aborted: false,
@@ -47,13 +64,19 @@ impl World {
         match self.rng.within(0, 100) {
             0..=1 => {
                 self.writers[index].aborted = true;
-                self.engine.abort_writer(now, id);
+                self.engine.close_group(now, id.ledger, id.group);
             }
-            2..=9 => self.engine.flush_writer(now, id, &mut Flush::default()),
+            2..=9 => {
+                let flush = self
+                    .engine
+                    .begin_flush(now, id.ledger, Some(id.group), false);
+                self.engine.free_flush(now, id.ledger, flush.unwrap());
+            }
             10..=29 => self.take_failures(index),
             _ => {
                 for suffix in 0..self.rng.within(1, 12) as u8 {
-                    self.write(index, [&row[..], &[b'a' + suffix]].concat().into());
+                    let padding = vec![b'a' + suffix; self.rng.within(1, 120) as usize];
+                    self.write(index, [&row[..], &padding].concat().into());
                 }
             }
         }
@@ -81,7 +104,7 @@ impl World {
     ) {
         match result {
             Ok(CallResult::Written(receipt)) => {
-                let batch = self.writers[index].batches.entry(receipt.batch());
+                let batch = self.writers[index].batches.entry(receipt.tag());
                 let (_, rows, count) = batch.or_insert((receipt, Vec::new(), 0));
                 rows.extend_from_slice(row);
                 *count += 1;
@@ -99,13 +122,76 @@ impl World {
         while let Some(failure) = self.engine.take_failure(now, id) {
             self.pump();
             let writer = &mut self.writers[index];
-            assert_eq!(writer.batches[&failure.batch].1, failure.rows);
+            assert_eq!(
+                writer.batches[&failure.tag()].1,
+                failure.failed_ipc().unwrap()[..]
+            );
             writer.failures += 1;
             let handled = self.rng.chance(50.0);
-            self.engine.settle_failure(now, id, &failure, handled);
+            self.engine.settle_failure(now, &failure, handled);
             self.pump();
         }
         self.pump();
+    }
+
+    /// Returns the index of the writer that formed this batch.
+    pub(crate) fn writer_of(&self, content: &[u8]) -> Option<usize> {
+        let is_same = |(_, rows, _): &(_, Vec<u8>, _)| rows == content;
+        self.writers
+            .iter()
+            .position(|writer| writer.batches.values().any(is_same))
+    }
+
+    /// Returns a writer's next batch if it is certainly ready: a later one has begun.
+    pub(crate) fn ready_batch(&self, index: usize) -> Option<Arc<Ticket>> {
+        let writer = &self.writers[index];
+        let unresolved = writer
+            .batches
+            .range(writer.checked + 1..)
+            .map(|(_, batch)| batch);
+        let mut unresolved = unresolved.filter(|(ticket, ..)| ticket.outcome().is_none());
+        let is_unsent = |rows: &Vec<u8>| !self.was_sent(&rows.clone().into());
+        let (ticket, rows, _) =
+            unresolved.find(|(_, rows, _)| writer.options.ordered || is_unsent(rows))?;
+        (is_unsent(rows) && unresolved.next().is_some()).then(|| Arc::clone(ticket))
+    }
+
+    /// Checks that a batch fails unsent only if its producer has ended or stayed away too long.
+    pub(crate) fn check_unsent_rows(&mut self) {
+        for index in 0..self.writers.len() {
+            let writer = &self.writers[index];
+            let state = self.engine.endpoint_state(writer.producer);
+            let may_fail = match self.engine.reopen_reason(writer.producer) {
+                Some((ReopenReason::DomainStopped | ReopenReason::GenerationChanged, _)) => {
+                    !writer.options.reopen
+                }
+                Some(_) => true,
+                None if state == EndpointState::Active => false,
+                None => {
+                    state == EndpointState::Closed
+                        || self.now >= writer.attached_at + self.retry_timeout
+                }
+            };
+            let mut checked = writer.checked;
+            for (tag, (ticket, rows, _)) in writer.batches.range(checked + 1..) {
+                if ticket.outcome().is_none() {
+                    continue;
+                }
+                if !self.was_sent(&rows.clone().into()) && self.failed_unsent.insert((index, *tag))
+                {
+                    assert!(
+                        may_fail || writer.aborted,
+                        "{ticket:?} failed while {state:?}"
+                    );
+                }
+                checked += u64::from(*tag == checked + 1);
+            }
+            let writer = &mut self.writers[index];
+            writer.checked = checked;
+            if state == EndpointState::Active {
+                writer.attached_at = self.now;
+            }
+        }
     }
 
     /// Takes failures, and returns whether rows are still waiting or pending.
@@ -113,7 +199,8 @@ impl World {
         let mut is_busy = false;
         for index in 0..self.writers.len() {
             self.take_failures(index);
-            is_busy |= self.engine.writer_stats(self.writers[index].id).pending > 0;
+            let id = self.writers[index].id;
+            is_busy |= self.engine.group_rows(id.ledger, id.group).unwrap().1 > 0;
         }
         is_busy || self.any_waiting(|action| matches!(action, Action::Write(..)))
     }
@@ -135,7 +222,10 @@ impl World {
                     failures += 1;
                 }
             }
-            let stats = self.engine.writer_stats(writer.id);
+            let (stats, _) = self
+                .engine
+                .group_rows(writer.id.ledger, writer.id.group)
+                .unwrap();
             assert_eq!(stats.completed, completed);
             assert_eq!(stats.not_admitted + stats.failed + stats.unknown, others);
             assert_eq!(writer.failures, failures, "each failure is delivered once");

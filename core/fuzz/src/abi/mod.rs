@@ -382,18 +382,18 @@ impl<'n> Harness<'n> {
             self.batch();
             self.step("nx_producer_submit", &[]);
         }
-        if part(2) && part(7) && self.step("nxx_producer_writer", &[]) {
+        if part(2) && part(7) && self.step("nxx_producer_ledger", &[]) {
+            self.step("nxx_producer_writer", &[]);
+            self.step("nxx_writer_group", &[]);
             self.step("nxx_writer_write", &[]);
             self.step("nxx_writer_append", &[]);
-            self.step("nxx_writer_abort", &[]);
-            self.step("nxx_writer_flush_new", &[]);
-            self.step("nxx_writer_wait_batch", &[]);
-            self.step("nxx_receipt_outcome", &[]);
-            self.step("nxx_writer_wait_failure", &[]);
+            self.step("nxx_group_close", &[]);
+            self.step("nxx_ledger_flush", &[]);
+            self.step("nxx_group_wait", &[]);
             self.step("nxx_writer_take_failure", &[]);
-            self.step("nxx_writer_failure_settle", &[]);
-            self.step("nxx_writer_flush_wait", &[]);
-            self.step("nxx_writer_flush_failure", &[]);
+            self.step("nxx_submission_ipc", &[]);
+            self.step("nxx_submission_settle", &[]);
+            self.step("nxx_flush_wait", &[]);
         }
         if part(3) {
             self.fields(&FIELDS[..FIELDS.len() - 1]);
