@@ -520,14 +520,11 @@ class Subscribing(Waiter):
         self.scenario.reopened(subscriptions=1)
         self.read(subscription)
 
-    def check_transport_error(self) -> None:
-        with pytest.raises(nervix_ffi.TransportError) as caught:
+    def check_no_retry(self) -> None:
+        with pytest.raises(nervix_ffi.RejectedError) as caught:
             self.call.result()
         assert caught.value.execution is not None
         assert caught.value.reference == caught.value.execution.reference
-
-    def check_no_retry(self) -> None:
-        self.check_transport_error()
         subscription = self.session.subscribe("news", name="news", timeout=TIMEOUT_S)
         self.scenario.reopened(subscriptions=1)
         self.read(subscription)
@@ -592,7 +589,7 @@ class Attach(Waiter):
         self.attached(self.call.result())
 
     def check_no_retry(self) -> None:
-        with pytest.raises((nervix_ffi.TransportError, nervix_ffi.UncertainError)):
+        with pytest.raises(nervix_ffi.RejectedError):
             self.call.result()
         self.attached(self.session.attach_clock(timeout=TIMEOUT_S))
 
