@@ -15,7 +15,7 @@ use super::{AbortSignal, Source};
 pub(super) fn pack(directory: &Path, abort: &AbortSignal) -> Result<Source, String> {
     let archive = tempfile::tempfile().map_err(write_error)?;
     let mut tar = Builder::new(BufWriter::with_capacity(1 << 20, archive));
-    add(&mut tar, directory, &PathBuf::new(), abort)?;
+    add(&mut tar, directory, abort)?;
     let buffered = tar.into_inner().map_err(write_error)?;
     let mut archive = buffered
         .into_inner()
@@ -24,25 +24,25 @@ pub(super) fn pack(directory: &Path, abort: &AbortSignal) -> Result<Source, Stri
     Source::from_file(&mut archive, abort)
 }
 
-/// Recursively adds a directory's contents under the archive path `name`.
-fn add(
-    tar: &mut Builder<impl Write>,
-    directory: &Path,
-    name: &Path,
-    abort: &AbortSignal,
-) -> Result<(), String> {
-    let read_error = |error| format!("{} cannot be read: {error}", directory.display());
-    let mut names = fs::read_dir(directory)
+/// Returns the path and the archive path of each entry of a directory, last entry first.
+fn list(directory: &Path, name: &Path) -> Result<Vec<(PathBuf, PathBuf)>, String> {
+    let mut entries = fs::read_dir(directory)
         .and_then(|entries| {
             entries
                 .map(|entry| Ok(entry?.file_name()))
                 .collect::<io::Result<Vec<_>>>()
         })
-        .map_err(read_error)?;
-    names.sort_by(|a, b| a.as_encoded_bytes().cmp(b.as_encoded_bytes()));
-    for entry in names {
+        .map_err(|error| format!("{} cannot be read: {error}", directory.display()))?;
+    entries.sort_by(|a, b| b.as_encoded_bytes().cmp(a.as_encoded_bytes()));
+    let paths = |entry| (directory.join(entry), name.join(entry));
+    Ok(entries.iter().map(paths).collect())
+}
+
+/// Adds a directory's contents. It does not recurse, because the input chooses the depth.
+fn add(tar: &mut Builder<impl Write>, directory: &Path, abort: &AbortSignal) -> Result<(), String> {
+    let mut pending = list(directory, Path::new(""))?;
+    while let Some((path, name)) = pending.pop() {
         abort.check()?;
-        let (path, name) = (directory.join(&entry), name.join(&entry));
         let read_error = |error| format!("{} cannot be read: {error}", path.display());
         let kind = fs::symlink_metadata(&path).map_err(read_error)?.file_type();
         let mut header = Header::new_ustar();
@@ -56,7 +56,7 @@ fn add(
             // Joining "" appends the trailing slash that marks a directory.
             tar.append_data(&mut header, name.join(""), io::empty())
                 .map_err(write_error)?;
-            add(tar, &path, &name, abort)?;
+            pending.extend(list(&path, &name)?);
         } else if kind.is_file() {
             let file = File::open(&path).map_err(read_error)?;
             let size = file.metadata().map_err(read_error)?.len();
@@ -188,6 +188,20 @@ mod tests {
         assert!(reason.contains("a.sock is a special file"), "{reason}");
         let reason = pack(&tree.path().join("nothing"), &AbortSignal::default()).err();
         assert!(reason.unwrap().contains("nothing cannot be read"));
+    }
+
+    // rule: U-1
+    #[test]
+    fn depth_needs_no_stack() {
+        const DEPTH: usize = 400;
+        let tree = tempfile::tempdir().unwrap();
+        fs::create_dir_all(tree.path().join("d/".repeat(DEPTH))).unwrap();
+        let root = tree.path().to_owned();
+        let packing = std::thread::Builder::new()
+            .stack_size(256 << 10)
+            .spawn(move || pack(&root, &AbortSignal::default()));
+        let mut source = packing.unwrap().join().unwrap().unwrap();
+        assert_eq!(names(&mut source).len(), DEPTH);
     }
 
     // rule: U-1
