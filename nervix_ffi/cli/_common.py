@@ -15,9 +15,6 @@ from nervix_ffi._native.settings import DEFAULT_USER, read_settings
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.enums import SubmissionResult
 
-#: Below the library's 10 s for one attempt, so that a silent server always gets the same advice.
-CONNECT_TIMEOUT_S = 9
-
 FAILED = 1
 UNREACHABLE = 3
 UNKNOWN = 4
@@ -135,12 +132,10 @@ def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) 
             request_timeout=connect_options.get("timeout"),
             retry_timeout=connect_options.get("timeout"),
             archive_timeout=connect_options.get("timeout"),
-            timeout=connect_options.get("timeout", CONNECT_TIMEOUT_S),
+            timeout=connect_options.get("timeout"),
         )
     except errors.DeadlineError as error:
-        raise errors.ConnectError(
-            f"{error}: check the address, and whether a firewall blocks it"
-        ) from error
+        raise errors.ConnectError(str(error)) from error
     except errors.ConnectError as error:
         if error.unauthenticated and settings.username is None and sys.stdin.isatty():
             return open_session(

@@ -30,6 +30,12 @@ class CertificateAuthority:
         issued.private_key_pem.write_to_path(str(key))
         return chain, key
 
+    def issue_own(self) -> tuple[Path, Path]:
+        """Return the paths of the CA's own certificate and key."""
+        key = self._folder / "ca-key.pem"
+        self._ca.private_key_pem.write_to_path(str(key))
+        return self.file, key
+
     def node(
         self, nodes: int = 1, *, names: tuple[str, ...] = ("127.0.0.1",), **options: Any
     ) -> LoopbackNode:

@@ -246,18 +246,18 @@ class _Client(_End):
 
 
 class Proxy:
-    """Forwards connections from a free local port to `upstream`, on a background thread."""
+    """Forwards connections to `upstream` on a background thread, by default from a free port."""
 
-    def __init__(self, upstream: str) -> None:
+    def __init__(self, upstream: str, address: tuple[str, int] = ("127.0.0.1", 0)) -> None:
         self._upstream = upstream
         self._plans: deque[FaultPlan] = deque()
         #: The connections since the last `reset`.
         self.lines: list[ProxyConnection] = []
         self._all: list[ProxyConnection] = []
-        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._listener = socket.create_server(address)
         scheme = urlsplit(upstream).scheme
         port = self._listener.getsockname()[1]
-        self.uri = f"{scheme}://127.0.0.1:{port}"
+        self.uri = f"{scheme}://{address[0]}:{port}"
         self._loop = asyncio.new_event_loop()
         self._stop = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="proxy", daemon=True)

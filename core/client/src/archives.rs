@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read, Seek};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -20,6 +21,7 @@ use tokio::sync::Notify;
 use crate::stream::ConnectConfig;
 
 mod call;
+mod connect;
 mod pack;
 
 /// The archive transfers of one session.
@@ -34,6 +36,8 @@ pub(crate) struct Archives {
 /// One step of a transfer, and the settings to run it with.
 pub(crate) struct Job {
     pub(crate) step: ArchiveStep,
+    /// The address to try first.
+    pub(crate) address: Option<SocketAddr>,
     pub(crate) dialect: Dialect,
     pub(crate) config: ConnectConfig,
     /// For sending or receiving one frame.

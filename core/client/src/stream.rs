@@ -5,7 +5,9 @@
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, Future};
+use std::net::SocketAddr;
 use std::pin::{pin, Pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,8 +22,8 @@ use tokio::time::timeout;
 use crate::coalescing::Coalescing;
 use crate::framing::{Assembler, Message};
 use crate::keepalive::{ConnectionFuture, Keepalive};
-use crate::tls::CaCertificates;
-use crate::transport;
+use crate::tls::CaFile;
+use crate::transport::{self, Warn};
 
 const EXCHANGE: &str = "/nervix.session.Session/Exchange";
 
@@ -53,11 +55,9 @@ pub(crate) enum StreamCommand {
 pub(crate) struct ConnectConfig {
     pub(crate) authorization: Option<HeaderValue>,
     /// CA certificates that replace the system's.
-    pub(crate) ca_certificates: Option<CaCertificates>,
-    /// Shared among all addresses of a name. It is slightly below the engine's own timeout, so that
-    /// the last address is still tried and its error reported.
-    pub(crate) connect_timeout: Duration,
+    pub(crate) ca_file: Option<Arc<CaFile>>,
     pub(crate) keepalive: Keepalive,
+    pub(crate) warn: Warn,
 }
 
 pub(crate) type Commands = UnboundedReceiver<StreamCommand>;
@@ -67,6 +67,7 @@ pub(crate) type Commands = UnboundedReceiver<StreamCommand>;
 /// dropped its channel.
 pub(crate) async fn run(
     origin: Origin,
+    address: SocketAddr,
     connect_config: ConnectConfig,
     mut commands: Commands,
     on_progress: impl FnMut(Vec<Frame>, u64) + Send,
@@ -74,13 +75,10 @@ pub(crate) async fn run(
 ) {
     let mut queued = VecDeque::new();
     let opened = {
-        let mut opening = pin!(open(
-            &origin,
-            connect_config,
-            EXCHANGE,
-            None,
-            EXCHANGE_WINDOW_BYTES
-        ));
+        let mut opening = pin!(async {
+            let link = connect(&origin, address, &connect_config, EXCHANGE_WINDOW_BYTES).await?;
+            link.call(&origin, &connect_config, EXCHANGE, None).await
+        });
         // While connecting, buffer outgoing frames and honour a reset immediately.
         poll_fn(|cx| loop {
             match commands.poll_recv(cx) {
@@ -121,22 +119,26 @@ pub(crate) struct OpenCall {
     pub(crate) requests: SendRequest<Message>,
 }
 
-/// Connects and starts the call at `path`. `offered` echoes the server's announced limits (F-10).
-pub(crate) async fn open(
+/// An HTTP/2 connection on which the server has spoken, and no call has started.
+pub(crate) struct Link {
+    connection: ConnectionFuture,
+    requests: SendRequest<Message>,
+}
+
+fn handshake_error(error: h2::Error) -> String {
+    format!("HTTP/2 failed: {}", describe_error(&error))
+}
+
+/// Connects to one address of an origin.
+pub(crate) async fn connect(
     origin: &Origin,
-    connect_config: ConnectConfig,
-    path: &str,
-    offered: Option<&Limits>,
+    address: SocketAddr,
+    config: &ConnectConfig,
     window_bytes: u32,
-) -> Result<OpenCall, String> {
-    let (stream, reads) = transport::connect(
-        origin,
-        connect_config.ca_certificates.as_ref(),
-        connect_config.connect_timeout,
-    )
-    .await?;
+) -> Result<Link, String> {
+    let ca_file = config.ca_file.as_deref();
+    let (stream, reads) = transport::connect(origin, address, ca_file, &config.warn).await?;
     let stream = Coalescing::new(stream);
-    let handshake_error = |error: h2::Error| format!("HTTP/2 with {origin} failed: {error}");
     let (requests, mut connection) = h2::client::Builder::new()
         .initial_window_size(window_bytes)
         // The connection has a single stream, whose window must be the effective limit.
@@ -164,19 +166,33 @@ pub(crate) async fn open(
         Poll::Pending => Poll::Pending,
     })
     .await?;
-    let mut requests = requests.ready().await.map_err(handshake_error)?;
-    let request = request(origin, path, connect_config.authorization, offered)?;
-    let (response, sending) = requests
-        .send_request(request, false)
-        .map_err(handshake_error)?;
-    Ok(OpenCall {
-        connection: connect_config
-            .keepalive
-            .supervise(connection, stream, reads),
-        sending,
-        response,
+    Ok(Link {
+        connection: config.keepalive.supervise(connection, stream, reads),
         requests,
     })
+}
+
+impl Link {
+    /// Starts the call at `path`. `offered` echoes the server's announced limits (F-10).
+    pub(crate) async fn call(
+        self,
+        origin: &Origin,
+        config: &ConnectConfig,
+        path: &str,
+        offered: Option<&Limits>,
+    ) -> Result<OpenCall, String> {
+        let mut requests = self.requests.ready().await.map_err(handshake_error)?;
+        let request = request(origin, path, config.authorization.clone(), offered)?;
+        let (response, sending) = requests
+            .send_request(request, false)
+            .map_err(handshake_error)?;
+        Ok(OpenCall {
+            connection: self.connection,
+            sending,
+            response,
+            requests,
+        })
+    }
 }
 
 fn request(

@@ -1,23 +1,24 @@
 //! Name resolution, TCP and TLS. Proxy environment variables are ignored.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::thread;
-use std::time::Duration;
 
 use nervix_engine::Origin;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use crate::tls::{self, CaCertificates, HTTP2, NO_HTTP2};
+use crate::tls::{self, CaFile, HTTP2, NO_HTTP2};
+
+/// Adds a warning to the session's log.
+pub(crate) type Warn = Arc<dyn Fn(String) + Send + Sync>;
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -91,78 +92,63 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// Connects to an origin, over TLS when it is https. The error is one line.
+/// Connects to one address of an origin, over TLS when it is https. The error is one line.
 pub(crate) async fn connect(
     origin: &Origin,
-    ca_certificates: Option<&CaCertificates>,
-    connect_timeout: Duration,
+    address: SocketAddr,
+    ca_file: Option<&CaFile>,
+    warn: &Warn,
 ) -> Result<(Box<dyn Stream>, ReadCounter), String> {
-    let stream = dial(origin, connect_timeout).await?;
+    let stream = TcpStream::connect(address)
+        .await
+        .map_err(|error| format!("{error}; check that a node listens there"))?;
+    // Best effort: Nagle's algorithm only adds latency.
+    let _ = stream.set_nodelay(true);
+    let stream = Socket {
+        stream,
+        plaintext: !origin.secure,
+        reads: ReadCounter::default(),
+    };
     let reads = stream.reads.clone();
     if !origin.secure {
         return Ok((Box::new(stream), reads));
     }
-    let client_config = tls::client_config(ca_certificates).await?;
+    let client_config = match ca_file {
+        Some(ca_file) => ca_file.reload(warn).await,
+        None => tls::system_config().await?,
+    };
     // Verify the certificate against the host name, not the resolved address (T-2).
     let name = ServerName::try_from(origin.host.clone())
         .map_err(|_| format!("invalid TLS server name {:?}", origin.host))?;
     let stream = TlsConnector::from(client_config)
         .connect(name, stream)
         .await
-        .map_err(|error| tls::describe(&error, ca_certificates))?;
+        .map_err(|error| tls::describe(&error, ca_file))?;
     match stream.get_ref().1.alpn_protocol() {
         Some(HTTP2) => Ok((Box::new(stream), reads)),
         _ => Err(NO_HTTP2.to_owned()),
     }
 }
 
-/// Resolves a name on a dedicated thread, so that a stalled lookup delays no other.
-async fn lookup(origin: &Origin) -> io::Result<Vec<SocketAddr>> {
-    let (host, port) = (origin.host.clone(), origin.port);
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![SocketAddr::new(address, port)]);
-    }
+/// Returns the addresses of an origin, in the system's order of preference.
+pub(crate) async fn resolve(origin: &Origin) -> Result<Vec<SocketAddr>, String> {
+    let name = (origin.host.clone(), origin.port);
+    let found = look_up(move || name.to_socket_addrs().map(Iterator::collect)).await;
+    found
+        .and_then(|addresses| addresses)
+        .map_err(|error| format!("the name {:?} could not be resolved: {error}", origin.host))
+}
+
+/// Runs a blocking lookup on a thread of its own, so that one that stalls delays no other.
+pub(crate) async fn look_up<T: Send + 'static>(
+    lookup: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
     let (sender, receiver) = oneshot::channel();
     thread::Builder::new()
         .name("nervix-lookup".to_owned())
         .spawn(move || {
-            let addresses = (host.as_str(), port).to_socket_addrs();
             // The caller may have timed out.
-            let _ = sender.send(addresses.map(Iterator::collect));
+            let _ = sender.send(lookup());
         })?;
-    receiver.await.map_err(io::Error::other)?
-}
-
-/// Tries each resolved address in order, dividing the timeout equally among them.
-async fn dial(origin: &Origin, connect_timeout: Duration) -> Result<Socket, String> {
-    let addresses = lookup(origin)
-        .await
-        .map_err(|error| format!("the name {:?} could not be resolved: {error}", origin.host))?;
-    let Some(share) = u32::try_from(addresses.len())
-        .ok()
-        .and_then(|count| connect_timeout.checked_div(count))
-    else {
-        return Err(format!("the name {:?} has no address", origin.host));
-    };
-    let mut failures = Vec::new();
-    for address in addresses {
-        match timeout(share, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => {
-                // Best effort: Nagle's algorithm only adds latency.
-                let _ = stream.set_nodelay(true);
-                return Ok(Socket {
-                    stream,
-                    plaintext: !origin.secure,
-                    reads: ReadCounter::default(),
-                });
-            }
-            Ok(Err(error)) => failures.push(error.to_string()),
-            Err(_) => failures.push("no answer".to_owned()),
-        }
-    }
-    failures.dedup();
-    Err(format!(
-        "{}; check that a node listens there",
-        failures.join("; ")
-    ))
+    receiver.await.map_err(io::Error::other)
 }

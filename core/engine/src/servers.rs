@@ -6,6 +6,7 @@ use std::time::Duration;
 use nervix_wire::types::LeaderEndpoints;
 
 use crate::api::truncate_message;
+use crate::candidates::Candidate;
 use crate::origin::Origin;
 use crate::time::nanos;
 
@@ -74,7 +75,8 @@ impl Backoff {
 pub(crate) struct ServerList {
     seeds: Vec<Origin>,
     discovered_origins: VecDeque<Origin>,
-    last_used: Option<Origin>,
+    /// Where the latest exchange was opened.
+    pub(crate) last_used: Option<Candidate>,
 }
 
 impl ServerList {
@@ -129,33 +131,17 @@ impl ServerList {
         self.discovered_origins.push_back(origin.clone());
     }
 
-    pub(crate) fn mark_used(&mut self, origin: &Origin) {
-        self.last_used = Some(origin.clone());
-    }
-
-    pub(crate) fn seeds(&self) -> VecDeque<Origin> {
-        deduplicate(self.seeds.iter())
-    }
-
     /// Returns the seeds, learned servers (oldest first) and last used server, without duplicates.
-    pub(crate) fn candidates(&self) -> VecDeque<Origin> {
-        deduplicate(
-            self.seeds
-                .iter()
-                .chain(&self.discovered_origins)
-                .chain(&self.last_used),
-        )
-    }
-}
-
-fn deduplicate<'a>(origins: impl Iterator<Item = &'a Origin>) -> VecDeque<Origin> {
-    let mut all = VecDeque::new();
-    for origin in origins {
-        if !all.contains(origin) {
-            all.push_back(origin.clone());
+    pub(crate) fn origins(&self) -> Vec<Origin> {
+        let known = self.seeds.iter().chain(&self.discovered_origins);
+        let mut all = Vec::new();
+        for origin in known.chain(self.last_used.iter().map(|used| &used.origin)) {
+            if !all.contains(origin) {
+                all.push(origin.clone());
+            }
         }
+        all
     }
-    all
 }
 
 #[cfg(test)]
@@ -184,8 +170,8 @@ mod tests {
             servers.learn(&origin(port));
             servers.learn(&origin(port));
         }
-        servers.mark_used(&origin(7));
-        let ports: Vec<u16> = servers.candidates().iter().map(|o| o.port).collect();
+        servers.last_used = Some(origin(7).into());
+        let ports: Vec<u16> = servers.origins().iter().map(|o| o.port).collect();
         let expected: Vec<u16> = [1, 2].into_iter().chain(69..=100).chain([7]).collect();
         assert_eq!(ports, expected);
     }
@@ -197,7 +183,7 @@ mod tests {
             Origin::parse("https://a").unwrap(),
             Origin::parse("http://b").unwrap(),
         ]);
-        assert_eq!(servers.seeds().len(), 1);
+        assert_eq!(servers.origins().len(), 1);
         assert!(servers.parse_redirect("http://c").is_err());
         assert!(servers.parse_redirect("nonsense").is_err());
         assert!(servers.parse_redirect("https://c:1").is_ok());

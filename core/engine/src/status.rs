@@ -1,6 +1,7 @@
 //! gRPC status codes, and the descriptions of why a call ended.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::api::Cause;
 
@@ -43,9 +44,24 @@ fn name(code: u32) -> &'static str {
     name.unwrap_or(&"UNKNOWN")
 }
 
+impl Cause {
+    /// The cause of an attempt to connect that stayed silent for `timeout`.
+    pub fn no_answer(timeout: Duration) -> Self {
+        Self::Unreachable(format!(
+            "no answer within {} s: check the address, and whether a firewall blocks it",
+            timeout.as_secs_f64()
+        ))
+    }
+}
+
 /// Describes the cause as a phrase that follows a server's address.
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A status need not have a message.
+        let detail = |message: &str| match message.trim() {
+            "" => String::new(),
+            message => format!(": {message}"),
+        };
         match self {
             Self::Unreachable(reason) | Self::Lost(reason) => f.write_str(reason),
             Self::Status {
@@ -54,20 +70,21 @@ impl fmt::Display for Cause {
             } => {
                 write!(
                     f,
-                    "the credentials were refused: {message} (UNAUTHENTICATED)"
+                    "the credentials were refused{} (UNAUTHENTICATED)",
+                    detail(message)
                 )
             }
             Self::Status {
                 code: UNAVAILABLE,
                 message,
-            } => write!(f, "is unavailable: {message}"),
+            } => write!(f, "is unavailable{}", detail(message)),
             Self::Status { code, message } => {
                 let name = name(*code);
-                write!(f, "ended the call with {name} (grpc-status {code})")?;
-                match message.is_empty() {
-                    true => Ok(()),
-                    false => write!(f, ": {message}"),
-                }
+                write!(
+                    f,
+                    "ended the call with {name} (grpc-status {code}){}",
+                    detail(message)
+                )
             }
             Self::Violation(reason) => write!(
                 f,

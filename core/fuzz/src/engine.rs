@@ -4,6 +4,7 @@
 //! identical, and only configured or advertised origins may be contacted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use arbitrary::{Arbitrary, Result, Unstructured};
@@ -62,6 +63,8 @@ struct Harness {
     subscriptions: Vec<(String, u64, RowSchema)>,
     connections: BTreeMap<ConnId, Connection>,
     commands: HashMap<String, CommandRequest>,
+    /// Lookups in flight.
+    lookups: Vec<ConnId>,
     /// Archive steps in flight.
     steps: BTreeSet<ConnId>,
     is_shut_down: bool,
@@ -87,7 +90,8 @@ impl Harness {
     fn take(&mut self) {
         while let Some(output) = self.engine.poll_output() {
             match output {
-                Output::Open { conn, origin } => {
+                Output::Resolve { conn, .. } => self.lookups.push(conn),
+                Output::Open { conn, origin, .. } => {
                     let origin = origin.to_string();
                     assert!(
                         self.known_origins.contains(&origin),
@@ -569,7 +573,21 @@ impl Harness {
         Ok(())
     }
 
+    /// Answers the latest lookup with this many addresses.
+    fn resolve(&mut self, count: u8) {
+        if let Some(conn) = self.lookups.pop() {
+            let address = |index| SocketAddr::from(([10, 0, 0, index], 1));
+            let addresses = (0..count).map(address).collect();
+            self.engine
+                .input(self.time(), Input::Resolved { conn, addresses });
+        }
+    }
+
     fn network(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
+        if !self.lookups.is_empty() && u.ratio(7, 8)? {
+            self.resolve(*u.choose(&[1, 1, 1, 2, 5, 0])?);
+            return Ok(());
+        }
         if let Some(conn) = self.steps.first().copied() {
             if u.ratio(1, 3)? {
                 return self.archive(u, conn);
@@ -657,11 +675,14 @@ fn harness(u: &mut Unstructured<'_>) -> Result<()> {
         subscriptions: Vec::new(),
         connections: BTreeMap::new(),
         commands: HashMap::new(),
+        lookups: Vec::new(),
         steps: BTreeSet::new(),
         is_shut_down: false,
     };
     if u.ratio(19, 20)? {
         harness.call(Call::Connect);
+        harness.resolve(1);
+        harness.take();
         let conn = harness.connections.keys().next().copied();
         for frame in [
             leadership(leads_itself()),

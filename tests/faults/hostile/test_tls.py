@@ -29,6 +29,7 @@ from tests.support import (
     read_ids,
     wait,
 )
+from tests.support.proxy import RST, FaultPlan, Proxy
 
 
 @pytest.fixture
@@ -112,7 +113,7 @@ def test_hostname_verification(ca: CertificateAuthority) -> None:
             # A reconnect verifies the host name, not the resolved address.
             assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
         assert counts(node)["sessions"]["opened"] == 2
-        with pytest.raises(nervix_ffi.ConnectError, match=r'DnsName\("localhost"\)'):
+        with pytest.raises(nervix_ffi.ConnectError, match="only valid for localhost"):
             connect(node, ca_file=ca.file, **CREDENTIALS)
         assert counts(node)["sessions"]["opened"] == 2
 
@@ -167,12 +168,18 @@ def past(days: int) -> datetime:
     return datetime.now(timezone.utc) - timedelta(days=days)
 
 
+def self_signed(ca: CertificateAuthority) -> LoopbackNode:
+    certificate, key = ca.issue_own()
+    return LoopbackNode(tls_cert=certificate, tls_key=key)
+
+
 BAD: dict[str, tuple[Callable[[CertificateAuthority, CertificateAuthority], LoopbackNode], str]] = {
     "another authority": (lambda ca, other_ca: other_ca.node(), "issuer"),
-    "another address": (lambda ca, other_ca: ca.node(names=("127.0.0.2",)), "127.0.0.2"),
+    "the certificate of the CA": (lambda ca, other_ca: self_signed(ca), "CA:FALSE"),
+    "another address": (lambda ca, other_ca: ca.node(names=("127.0.0.2",)), "for 127.0.0.2"),
     "a name and no address": (
         lambda ca, other_ca: ca.node(names=("localhost", "*.1")),
-        "localhost",
+        "for localhost",
     ),
     "expired": (lambda ca, other_ca: ca.node(not_before=past(20), not_after=past(10)), "expired"),
     "not valid yet": (
@@ -273,6 +280,47 @@ def test_invalid_ca_file_fails_before_connecting(
     # An empty path selects the system's certificates. It does not turn verification off.
     with pytest.raises(nervix_ffi.ConnectError, match="system"):
         connect(secure, ca_file="", **CREDENTIALS)
+
+
+@pytest.mark.rule("T-2")
+def test_ca_file_is_read_for_each_connection(
+    ca: CertificateAuthority,
+    other_ca: CertificateAuthority,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    file = tmp_path / "trusted.pem"
+    file.write_bytes(ca.file.read_bytes())
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca.file))
+    monkeypatch.chdir(tmp_path)
+    with (
+        ca.node() as old,
+        other_ca.node() as new,
+        Proxy(old.uri) as proxy,
+        connect(old, proxy.uri, ca_file=file.name, **CREDENTIALS) as session,
+    ):
+        monkeypatch.chdir(tmp_path.parent)
+
+        def reconnect_past_old_node() -> None:
+            before = counts(old)["sessions"]["opened"]
+            proxy.plan(FaultPlan(), FaultPlan(upstream=new.uri))
+            proxy.apply(lambda line: line.end(RST))
+            session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
+            assert counts(old)["sessions"]["opened"] == before
+
+        file.write_bytes(other_ca.file.read_bytes())
+        reconnect_past_old_node()
+        assert "last good" not in caplog.text
+        damages: list[Callable[[], object]] = [
+            lambda: file.write_bytes(b""),
+            file.unlink,
+            file.mkdir,
+        ]
+        for warnings, damage in enumerate(damages, 1):
+            damage()
+            reconnect_past_old_node()
+            assert caplog.text.count("last good") == warnings
 
 
 # ---- protocol mismatches

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import socket
 import subprocess
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -44,6 +46,15 @@ def test_unreachable_server_and_unknown_domain(nervix: Nervix, node: LoopbackNod
     assert re.search(r"FAIL +domain .*shopp", nervix("doctor", "-d", "shopp").stdout)
     assert nervix("-c", "STOP;").returncode == 0
     assert "nervix -d shop -c 'START;'" in nervix("doctor").stdout
+
+
+@pytest.mark.integration
+def test_silent_servers_are_passed(nervix: Nervix, node: LoopbackNode) -> None:
+    """The fourth server gets its turn only when the first attempt has timed out."""
+    with ExitStack() as stack:
+        silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
+        servers = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in silent]
+        assert nervix("doctor", "--server", ",".join([*servers, node.uri])).returncode == 0
 
 
 def test_untrusted_certificate_and_wrong_password(nervix: Nervix, tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::SendStream;
-use nervix_engine::{ArchiveEnd, ArchiveStep, Cause, Origin, ARCHIVE_REQUEST_ID, CONNECT_TIMEOUT};
+use nervix_engine::{ArchiveEnd, ArchiveStep, Cause, Origin, ARCHIVE_REQUEST_ID};
 use nervix_wire::types::{
     BackupArchiveSummary, BackupDownloadPart, BackupDownloadRequest, Fingerprint, RestoreChunk,
     RestoreMessage, RestorePart, RestoreStart, UploadChunk, UploadMessage, UploadPart, UploadStart,
@@ -18,17 +18,16 @@ use nervix_wire::types::{
 use nervix_wire::{EncodeError, Frame, Limits, ProtocolVersion, Violation};
 use tokio::time::timeout;
 
+use super::connect::connect;
 use super::{reserve, Job, LocalFile, Source, Transfer};
 use crate::framing::Message;
 use crate::keepalive::ConnectionFuture;
-use crate::stream::{self, CallEnd, ResponseReader};
+use crate::stream::{CallEnd, ResponseReader};
 
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 const RESTORE: &str = "/nervix.session.Session/RestoreBackup";
 const DOWNLOAD: &str = "/nervix.session.Session/DownloadBackup";
 
-/// An archive has its own connection, so no reply queues behind a large window.
-const WINDOW_BYTES: u32 = 16 << 20;
 const UPLOAD_CHUNK_BYTES: usize = 64 << 10;
 const RESTORE_CHUNK_BYTES: usize = 256 << 10;
 
@@ -180,16 +179,9 @@ impl RpcCall {
         offered: Option<Limits>,
         job: &Job,
     ) -> Result<Self, Cause> {
-        let opening = stream::open(
-            origin,
-            job.config.clone(),
-            path,
-            offered.as_ref(),
-            WINDOW_BYTES,
-        );
-        let opened = timeout(CONNECT_TIMEOUT.min(job.reply_timeout), opening).await;
-        let timed_out = |_| Cause::Unreachable(format!("{origin} did not answer in time"));
-        let opened = opened.map_err(timed_out)?.map_err(Cause::Unreachable)?;
+        let link = connect(origin, job).await.map_err(Cause::Unreachable)?;
+        let opened = link.call(origin, &job.config, path, offered.as_ref()).await;
+        let opened = opened.map_err(Cause::Unreachable)?;
         Ok(Self {
             connection: opened.connection,
             sending: opened.sending,

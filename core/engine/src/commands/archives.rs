@@ -159,6 +159,12 @@ impl Commands {
             execution: id,
             dialect,
             timeout: remaining.unwrap_or(Duration::ZERO),
+            address: cx
+                .servers
+                .last_used
+                .as_ref()
+                .filter(|used| Some(&used.origin) == step.origin())
+                .and_then(|used| used.address),
             step,
         });
     }

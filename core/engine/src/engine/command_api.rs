@@ -78,7 +78,7 @@ impl Engine {
             },
             unix_millis: now.unix_millis,
             current: self.current,
-            is_connecting: self.attempt.is_some(),
+            is_connecting: !self.candidates.is_exhausted(),
             outage: self.outage.as_ref(),
             next_conn: &mut self.next_conn,
             servers: &mut self.servers,
@@ -88,7 +88,10 @@ impl Engine {
         };
         let result = f(&mut self.commands, &mut cx);
         match cx.change {
-            Some(ConnectionChange::MoveTo(origin)) => self.begin_attempt(now, origin),
+            Some(ConnectionChange::MoveTo(origin)) => {
+                self.candidates.add(origin.into());
+                self.start_attempts(now);
+            }
             Some(ConnectionChange::Drop(conn, reason)) => {
                 self.on_exchange_lost(now, conn, Cause::Lost(reason.to_owned()), true);
             }

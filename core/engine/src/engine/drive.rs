@@ -31,7 +31,7 @@ impl Engine {
             self.send_requests(now);
         }
         self.drive_retired(now);
-        self.connect_if_needed(now);
+        self.start_attempts(now);
     }
 
     fn send_requests(&mut self, now: Now) {
@@ -48,24 +48,8 @@ impl Engine {
     }
 
     pub(super) fn expire(&mut self, now: Now) {
-        if self
-            .attempt
-            .as_ref()
-            .is_some_and(|attempt| attempt.deadline <= now.mono)
-        {
-            let seconds = self.connection_timeout().as_secs();
-            let cause = Cause::Unreachable(format!(
-                "the server did not report a leader within {seconds} s"
-            ));
-            self.on_attempt_failed(now, cause, true);
-        }
-        if let Some(connect) = self.connect.take_if(|connect| connect.deadline <= now.mono) {
-            let pending = self.attempt.as_ref();
-            let pending = pending.map(|attempt| format!("{}: no answer yet", attempt.origin));
-            let causes: Vec<String> = connect.causes.into_iter().chain(pending).collect();
-            let message = format!("no session could be opened in time: {}", causes.join("; "));
-            self.finish(connect.call, Err(Error::new(ErrorKind::Connect, message)));
-            self.end("the session was never opened", ErrorKind::Closed);
+        self.expire_attempts(now);
+        if self.closed.is_some() {
             return;
         }
         let timeout = self.config.request_timeout;
@@ -338,20 +322,5 @@ impl Engine {
             || self.has_waiting_call()
             || self.awaits_unsolicited()
             || self.endpoints.any_interrupted()
-    }
-
-    pub(super) fn connect_if_needed(&mut self, now: Now) {
-        if self.current.is_some() || self.attempt.is_some() || self.closed.is_some() {
-            return;
-        }
-        if !self.wants_session() || self.reconnect_at > now.mono {
-            return;
-        }
-        if self.candidates.is_empty() {
-            self.candidates = self.servers.candidates();
-        }
-        if let Some(origin) = self.candidates.pop_front() {
-            self.begin_attempt(now, origin);
-        }
     }
 }

@@ -17,10 +17,7 @@ impl Engine {
         dialect: Dialect,
         message: Result<ServerMessage, Violation>,
     ) {
-        let attempt = self
-            .attempt
-            .as_ref()
-            .is_some_and(|attempt| attempt.conn == conn);
+        let attempt = self.candidates.is_attempt(conn);
         if let Some(exchange) = self.exchanges.get_mut(&conn) {
             exchange.last_received = now.mono;
         } else if !attempt {
@@ -28,7 +25,7 @@ impl Engine {
         }
         let result = message.and_then(|message| {
             if attempt {
-                self.on_handshake_message(now, dialect, message);
+                self.on_handshake_message(now, conn, dialect, message);
                 Ok(())
             } else {
                 self.on_message(now, conn, message)
@@ -37,7 +34,7 @@ impl Engine {
         if let Err(violation) = result {
             let cause = Cause::Violation(violation.to_string());
             if attempt {
-                self.on_attempt_failed(now, cause, true);
+                self.on_attempt_failed(now, conn, cause, true);
             } else {
                 self.on_exchange_lost(now, conn, cause, true);
             }
@@ -48,17 +45,18 @@ impl Engine {
     pub(super) fn on_handshake_message(
         &mut self,
         now: Now,
+        conn: ConnId,
         dialect: Dialect,
         message: ServerMessage,
     ) {
         match message.body {
             ServerBody::LeadershipObserved(observed) => {
-                self.on_opened(now, dialect);
+                self.on_opened(now, conn, dialect);
                 self.on_leadership(now, &observed.leadership);
             }
             ServerBody::SessionEnding(ending) => {
                 let cause = self.on_ending(&ending.reason);
-                self.on_attempt_failed(now, cause, true);
+                self.on_attempt_failed(now, conn, cause, true);
             }
             _ => {}
         }

@@ -1,6 +1,7 @@
 //! Checks protocol invariants on all engine input and output, in every test.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::net::SocketAddr;
 
 use nervix_engine::{ConnId, Input, Output};
 use nervix_wire::types::*;
@@ -14,6 +15,7 @@ const MAX_OPENS_PER_SECOND: usize = 60;
 #[derive(Debug, Default)]
 pub(crate) struct ConnState {
     pub origin: String,
+    pub address: Option<SocketAddr>,
     /// The engine received a frame on this connection.
     pub has_received: bool,
     /// The connection was reset or lost.
@@ -72,6 +74,8 @@ pub(crate) struct Invariants {
     /// The transaction that each command was first sent in.
     pub original_transaction: HashMap<String, Option<String>>,
     opens: VecDeque<u64>,
+    /// The connections that were silent at the latest open.
+    attempts: Vec<ConnId>,
     pub opened: usize,
     /// Additional servers, which raise the connection rate limit.
     pub many_servers: usize,
@@ -125,9 +129,18 @@ impl Invariants {
     /// Records an output and returns its decoded message, if any.
     pub(crate) fn output(&mut self, now: u64, output: &Output) -> Option<ClientMessage> {
         match output {
-            Output::Open { conn, origin } => {
+            Output::Open {
+                conn,
+                origin,
+                address,
+            } => {
+                self.attempts
+                    .retain(|conn| !self.conns[conn].has_received && !self.conns[conn].is_ended);
+                self.attempts.push(*conn);
+                assert!(self.attempts.len() <= 3, "too many attempts together");
                 let conn_state = ConnState {
                     origin: origin.to_string(),
+                    address: Some(*address),
                     ..ConnState::default()
                 };
                 assert!(
@@ -160,6 +173,7 @@ impl Invariants {
                 Some(message)
             }
             Output::Done { .. }
+            | Output::Resolve { .. }
             | Output::Archive { .. }
             | Output::AbortArchive { .. }
             | Output::Forget { .. } => None,
@@ -174,6 +188,13 @@ impl Invariants {
 
     fn record_request(&mut self, conn: ConnId, message: &ClientMessage) {
         let is_replaced = self.is_replaced(conn);
+        if self.attempts.contains(&conn) {
+            let mut losers = self.attempts.iter().filter(|other| **other != conn);
+            assert!(
+                losers.all(|loser| self.conns[loser].is_ended),
+                "sent on {conn:?} before the other attempts were reset"
+            );
+        }
         let conn_state = self.conns.get_mut(&conn).expect("sent on an opened one");
         assert!(
             conn_state.has_received,
@@ -352,7 +373,7 @@ impl Invariants {
                     self.record_reply(*conn, request, body);
                 }
             }
-            Input::Archived { .. } | Input::Writable { .. } => {}
+            Input::Archived { .. } | Input::Resolved { .. } | Input::Writable { .. } => {}
             Input::Closed { conn, .. } => {
                 if let Some(conn_state) = self.conns.get_mut(conn) {
                     conn_state.is_ended = true;

@@ -336,6 +336,24 @@ fn archives_follow_leader() {
     }
 }
 
+// rule: U-1
+#[test]
+fn transfer_starts_at_the_address_of_the_session() {
+    let addresses = ["10.0.0.1:1", "10.0.0.2:1"].map(|text| text.parse().unwrap());
+    let mut harness = Harness::new(&["http://a:1"]);
+    harness.names.insert("a", Some(addresses.to_vec()));
+    harness.call(Call::Connect);
+    let (first, _) = harness.opened();
+    harness.lose(first);
+    let conn = harness.reconnected();
+    harness.backed_up(conn);
+    assert_eq!(harness.step_address, Some(addresses[1]));
+    let (step, _) = harness.expect_step();
+    let holder = endpoints("other", Some("http://b:2"));
+    harness.ends(step, ArchiveEnd::StoredElsewhere(holder));
+    assert_eq!(harness.step_address, None);
+}
+
 // rule
 #[test]
 fn backup_completes_after_download() {

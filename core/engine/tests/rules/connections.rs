@@ -80,15 +80,18 @@ fn connect_timeout_names_pending_server() {
     harness.close(first, connection_refused());
     let mut last = String::new();
     while harness.is_waiting(call) {
-        if harness.will_open() {
+        while harness.will_open() {
             last = harness.opened().1;
         }
         harness.advance(SEC);
     }
     let error_message = harness.fails(call, ErrorKind::Connect).message;
-    assert!(error_message.contains("http://a:1: "), "{error_message}");
     assert!(
-        error_message.ends_with(&format!("{last}: no answer yet")),
+        error_message.contains("http://a:1 (10.0.0.1): "),
+        "{error_message}"
+    );
+    assert!(
+        error_message.ends_with(&format!("{last} (10.0.0.1): no answer yet")),
         "{error_message}"
     );
 }

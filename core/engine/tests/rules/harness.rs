@@ -1,6 +1,7 @@
 //! A harness that feeds events to one engine and inspects its output.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,10 @@ pub(crate) struct Harness {
     /// Reads that were sent ahead of the next call. `delivery` moves them here from `sent`.
     reads_ahead: BTreeMap<ConnId, VecDeque<ClientMessage>>,
     opens: VecDeque<(ConnId, String)>,
+    /// The addresses of each host name, or `None` if its lookup stalls. Other names have one.
+    pub names: HashMap<&'static str, Option<Vec<SocketAddr>>>,
+    /// The address that the latest archive step tries first.
+    pub step_address: Option<SocketAddr>,
     /// Archive steps that were started.
     pub steps: VecDeque<(ConnId, ArchiveStep)>,
     pub given_up: Vec<ConnId>,
@@ -97,6 +102,8 @@ impl Harness {
             sent: BTreeMap::new(),
             reads_ahead: BTreeMap::new(),
             opens: VecDeque::new(),
+            names: HashMap::new(),
+            step_address: None,
             steps: VecDeque::new(),
             given_up: Vec::new(),
             forgotten: Vec::new(),
@@ -133,7 +140,17 @@ impl Harness {
             let message = self.watch.output(self.now, &output);
             self.trace(&output, message.as_ref());
             match output {
-                Output::Open { conn, origin } => self.opens.push_back((conn, origin.to_string())),
+                Output::Resolve { conn, origin } => {
+                    let default = Some(vec![SocketAddr::from(([10, 0, 0, 1], origin.port))]);
+                    let found = self.names.get(origin.host.as_str()).cloned();
+                    if let Some(addresses) = found.unwrap_or(default) {
+                        let input = Input::Resolved { conn, addresses };
+                        self.engine.input(self.time(), input);
+                    }
+                }
+                Output::Open { conn, origin, .. } => {
+                    self.opens.push_back((conn, origin.to_string()))
+                }
                 Output::Send { conn, .. } => {
                     self.sent
                         .entry(conn)
@@ -141,7 +158,15 @@ impl Harness {
                         .push_back(message.unwrap());
                 }
                 Output::Reset { .. } => {}
-                Output::Archive { conn, step, .. } => self.steps.push_back((conn, step)),
+                Output::Archive {
+                    conn,
+                    address,
+                    step,
+                    ..
+                } => {
+                    self.step_address = address;
+                    self.steps.push_back((conn, step));
+                }
                 Output::AbortArchive { conn } => self.given_up.push(conn),
                 Output::Forget { execution } => self.forgotten.push(execution),
                 Output::Done { call, result } => {

@@ -12,6 +12,7 @@ mod common;
 
 mod abandoned;
 mod archives;
+mod candidates;
 mod clocks;
 mod commands;
 mod connections;

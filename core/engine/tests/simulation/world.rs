@@ -1,6 +1,7 @@
 //! Simulated time, a network and its faults around an engine, a host and a cluster.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use nervix_engine::{
@@ -22,6 +23,10 @@ use crate::writers::Writer;
 
 /// A frame limit that some commands exceed.
 pub(crate) const SMALL_FRAME_BYTES: usize = 8 << 10;
+
+/// The addresses of a name at which no node listens.
+const MUTE: [u8; 4] = [10, 0, 0, 2];
+const REFUSING: [u8; 4] = [10, 0, 0, 3];
 
 /// Lines of a trace that are kept.
 const KEPT_LINES: usize = 3000;
@@ -119,6 +124,8 @@ pub(crate) struct Mix {
 }
 
 pub(crate) enum SimEvent {
+    /// A lookup ends.
+    Resolved(Input),
     Greet(ConnId),
     ToNode(ConnId, Vec<u8>),
     ToEngine(ConnId, Vec<u8>),
@@ -385,6 +392,11 @@ impl World {
 
     fn handle_event(&mut self, scheduled: SimEvent) {
         match scheduled {
+            SimEvent::Resolved(input) => {
+                self.note(|| format!("{input:?}"));
+                self.engine.input(self.time(), input);
+                self.pump();
+            }
             SimEvent::Greet(conn) => self.greet(conn),
             SimEvent::ToNode(conn, frame) => self.arrive_at_node(conn, &frame),
             SimEvent::ToEngine(conn, frame) => self.arrive_at_engine(conn, &frame),
@@ -442,7 +454,12 @@ impl World {
         while let Some(output) = self.engine.poll_output() {
             let message = self.watch.output(self.now, &output);
             match output {
-                Output::Open { conn, origin } => self.open(conn, &origin.to_string()),
+                Output::Resolve { conn, origin } => self.resolve(conn, &origin),
+                Output::Open {
+                    conn,
+                    origin,
+                    address,
+                } => self.open(conn, &origin.to_string(), address),
                 Output::Send { conn, frame } => {
                     let message = message.unwrap();
                     self.note(|| format!("{conn:?} > {message:?}"));
@@ -527,10 +544,32 @@ impl World {
         self.rng.within(self.latency / 20 + 1, self.latency + 2)
     }
 
-    fn open(&mut self, conn: ConnId, origin: &str) {
+    /// Answers a lookup. Among the faults, it fails, is slow, or also finds dead addresses.
+    fn resolve(&mut self, conn: ConnId, origin: &Origin) {
+        let mut addresses = vec![SocketAddr::from(([10, 0, 0, 1], origin.port))];
+        let mut delay = self.rng.within(0, MS);
+        for ip in [MUTE, REFUSING, [10, 0, 0, 4]] {
+            if !self.calm && self.rng.chance(15.0) {
+                let place = self.rng.index(addresses.len() + 1);
+                addresses.insert(place, SocketAddr::from((ip, origin.port)));
+            }
+        }
+        if !self.calm && self.rng.chance(3.0) {
+            delay = self.rng.within(0, 12 * SEC);
+        }
+        let input = if !self.calm && self.rng.chance(2.0) {
+            let cause = Cause::Unreachable("no such name".into());
+            Input::Closed { conn, cause }
+        } else {
+            Input::Resolved { conn, addresses }
+        };
+        self.schedule(self.now + delay, SimEvent::Resolved(input));
+    }
+
+    fn open(&mut self, conn: ConnId, origin: &str, address: SocketAddr) {
         let node = (0..self.cluster.nodes.len()).find(|node| uri(*node) == origin);
         let node = node.expect("an address that no seed and no server named (D-2)");
-        self.note(|| format!("{conn:?} open {origin}"));
+        self.note(|| format!("{conn:?} open {origin} at {address}"));
         if !self.calm && self.rng.chance(50.0) {
             self.change_limits(node);
         }
@@ -548,9 +587,11 @@ impl World {
             dead: false,
             finished: false,
         };
-        let delay = self.delay();
+        let mut delay = self.delay();
         let mut refusal = None;
-        if !self.cluster.nodes[node].up {
+        if address.ip() == IpAddr::from(MUTE) {
+            link.black_holed = true;
+        } else if !self.cluster.nodes[node].up || address.ip() == IpAddr::from(REFUSING) {
             refusal = Some(Cause::Unreachable("connection refused".into()));
         } else if !self.calm {
             if self.rng.chance(self.cuts) {
@@ -570,6 +611,8 @@ impl World {
                 }
                 // A server that accepts and says nothing.
                 7 => link.black_holed = true,
+                // A slow server, which races the next candidate.
+                8..=12 => delay += self.rng.within(SEC / 2, 2 * SEC),
                 _ => {}
             }
         }
@@ -589,7 +632,8 @@ impl World {
 
     fn greet(&mut self, conn: ConnId) {
         let node = self.links[&conn].node;
-        if self.links[&conn].dead {
+        // The reset of a slow attempt can overtake its greeting.
+        if self.links[&conn].dead || self.links[&conn].finished {
             return;
         }
         let session = Session::new(node, self.now);
