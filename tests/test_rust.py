@@ -56,11 +56,6 @@ def test_rules() -> None:
 @pytest.mark.integration
 @pytest.mark.parametrize("folder", sorted(path.parent.name for path in CORE.glob("*/Cargo.toml")))
 def test_crate(folder: str) -> None:
-    binaries = build("--tests")
-    run(
-        [
-            (crate, name, path)
-            for crate, name, path in binaries
-            if crate.name == folder and name != RULES
-        ]
-    )
+    # Only this build has the engine's assertions, because they need the engine compiled again.
+    binaries = build("--tests", "--config", "test-profile.toml")
+    run([(crate, name, path) for crate, name, path in binaries if crate.name == folder])

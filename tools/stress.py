@@ -66,7 +66,8 @@ STRESS_TESTS = {
     ),
     "simulation": StressTest(
         "the engine in 20,000 simulated clusters",
-        "cargo test --release --manifest-path core/Cargo.toml -p nervix-engine --test simulation",
+        "cargo test --release --manifest-path core/Cargo.toml --config core/test-profile.toml "
+        "-p nervix-engine --test simulation",
     ),
     "soak": StressTest(
         "eight threads use the whole API for an hour under faults",

@@ -6,12 +6,14 @@ import math
 import os
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.routing import replacement
+from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.call import Call
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -253,14 +255,48 @@ def read_through_outages(read: Callable[..., CData], *arguments: object) -> CDat
         logger.warning("still reconnecting: %s", read_error(adopt(error, official.nx_error_free)))
 
 
-@replacement
-def nx_session_next_event(*arguments: object) -> CData:
-    return read_through_outages(official.nx_session_next_event, *arguments)
+#: The items that interrupted reads returned, by the address of their session or consumer. The
+#: library cannot take them back, so only a later read finds them.
+unread: dict[int, deque[CData]] = {}
+
+
+def keep_unread(source: CData, item: CData) -> None:
+    """Keep an item for the next read of a session or a consumer."""
+    unread.setdefault(address_of(source), deque()).appendleft(item)
+
+
+def _read(
+    read: Callable[..., CData],
+    retain: Callable[[CData], CData],
+    source: CData,
+    token: CData,
+    out: CData,
+) -> CData:
+    if (item := take_first(unread.get(address_of(source), deque()))) is None:
+        return read_through_outages(read, source, token, out)
+    out[0] = retain(item)
+    return NULL
 
 
 @replacement
-def nx_consumer_next(*arguments: object) -> CData:
-    return read_through_outages(official.nx_consumer_next, *arguments)
+def nx_session_next_event(*arguments: CData) -> CData:
+    return _read(official.nx_session_next_event, official.nx_event_retain, *arguments)
+
+
+@replacement
+def nx_consumer_next(*arguments: CData) -> CData:
+    return _read(official.nx_consumer_next, official.nx_delivery_retain, *arguments)
+
+
+@replacement
+def nxx_consumer_unread(consumer: CData, delivery: CData) -> None:
+    keep_unread(consumer, delivery)
+
+
+@replacement
+def nx_consumer_free(consumer: CData) -> None:
+    unread.pop(address_of(consumer), None)
+    official.nx_consumer_free(consumer)
 
 
 def _close(close: Callable[..., CData], endpoint: CData, token: CData) -> CData:

@@ -55,6 +55,8 @@ class ClockEvents:
         self._token: CData | None = None
         #: The open Clock. The events of other domains go to ``next_clock_event``.
         self.reader: Reader | None = None
+        #: The Clock that last took the event that ended it.
+        self._ended_reader: Reader | None = None
         #: The domains whose DETACH has no outcome yet.
         self.detaching: set[bytes] = set()
         self.interrupted: set[bytes] = set()
@@ -117,6 +119,17 @@ class ClockEvents:
                 finally:
                     self._stop_reading(None)
 
+    def unread(self, event: CData) -> None:
+        """Put an event that was taken first in line, unless a newer one has replaced it."""
+        domain, kind = key = _key_of(event)
+        with self.lock:
+            if domain in self._seen:
+                if key not in self._events:
+                    self._events = {key: event, **self._events}
+            elif kind == ClockEventKind.ENDED and self._ended_reader is not None:
+                self._ended_reader.last_event = event
+        self.waiters.wake()
+
     def sleep(self, sleeper: Sleeper, seconds: float = math.inf) -> None:
         """Wait for an event, or for a DETACH to take effect."""
         sleeper.sleep(min(seconds, DETACH_POLL_S) if self.detaching else seconds)
@@ -125,6 +138,7 @@ class ClockEvents:
         if reader is not None and reader.ended:
             event = reader.last_event
             reader.last_event = None
+            self._ended_reader = reader
             return event
         for domain, kind in self._events:
             if self._reader_of(domain) is reader:
@@ -168,8 +182,7 @@ class ClockEvents:
         self.waiters.wake()
 
     def _store(self, event: CData) -> None:
-        (domain,) = call_with_outputs(official.nx_clock_event_domain, event, out="bytes")
-        kind = official.nx_clock_event_kind_of(event)
+        domain, kind = _key_of(event)
         if kind == ClockEventKind.TICK and domain not in self._seen and self.read(domain) is None:
             return  # It was on its way when the clock was detached.
         self._seen.add(domain)
@@ -185,3 +198,8 @@ class ClockEvents:
         for superseded in (kind, ClockEventKind.TICK):
             self._events.pop((domain, superseded), None)
         self._events[domain, kind] = event
+
+
+def _key_of(event: CData) -> tuple[bytes, int]:
+    (domain,) = call_with_outputs(official.nx_clock_event_domain, event, out="bytes")
+    return domain, official.nx_clock_event_kind_of(event)

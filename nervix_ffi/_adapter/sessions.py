@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from nervix_ffi._adapter.calls import Sleeper, new_token
+from nervix_ffi._adapter.calls import Sleeper, keep_unread, new_token, unread
 from nervix_ffi._adapter.clock_events import ClockEvents
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.deadline import Deadline
@@ -99,7 +99,16 @@ def session_state(session: CData) -> SessionState:
 
 @replacement
 def nx_session_free(session: CData) -> None:
+    unread.pop(address_of(session), None)
     _sessions.pop(address_of(session)).clocks.stop()
+
+
+@replacement
+def nxx_session_unread(session: CData, event: CData, clock_event: CData) -> None:
+    if event != NULL:
+        keep_unread(session, event)
+    if clock_event != NULL:
+        session_state(session).clocks.unread(clock_event)
 
 
 @replacement

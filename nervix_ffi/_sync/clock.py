@@ -22,7 +22,7 @@ from nervix_ffi._results.clock_events import (
     read_clock_event,
     read_pacing,
 )
-from nervix_ffi._sync.stream import Source, Stream, bind_wait
+from nervix_ffi._sync.stream import Stream, bind, receive
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._util.times import Duration, Timestamp
@@ -227,7 +227,6 @@ class Clock(Stream[ClockEvent]):
     def __init__(self, session: Session, domain: str, pointer: CData, detach: Execution) -> None:
         self._session = session
         self._pointer = pointer
-        self._events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
         self._detach = detach
         self.domain = domain
 
@@ -362,5 +361,6 @@ class Clock(Stream[ClockEvent]):
             lib.nxx_execution_close_source(self._detach._pointer)
 
     def _wait(self, deadline: Deadline) -> ClockEvent | None:
-        call = bind_wait(self._session._handle, lib.nxx_clock_next, self._pointer)
-        return self._events.next(call, deadline, read_clock_event)
+        read = bind(lib.nxx_clock_next, self._pointer)
+        session = self._session._handle
+        return receive(session, read, "nx_clock_event", deadline, read_clock_event)

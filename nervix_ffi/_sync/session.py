@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._data.schema import SchemaLike
@@ -49,7 +49,7 @@ from nervix_ffi._sync.clock import Clock, ClockReading, read_clock
 from nervix_ffi._sync.consumer import Consumer
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.producer import Producer
-from nervix_ffi._sync.stream import Source
+from nervix_ffi._sync.stream import receive
 from nervix_ffi._sync.subscription import Subscription
 from nervix_ffi._sync.transaction import Transaction
 from nervix_ffi._util.pickling import Uncopyable
@@ -190,8 +190,6 @@ class Session(Uncopyable):
         self._settings = settings
         self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
         self._last_status: dict[str, Any] = {"counts": {}}
-        self._events = Source[Event]("nx_event", lib.nx_event_release)
-        self._clock_events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
 
     def __enter__(self) -> Session:
         return self
@@ -726,10 +724,10 @@ class Session(Uncopyable):
         Raises:
             DeadlineError: No event arrived in time.
         """
-        call = partial(wait, self._handle, lib.nx_session_next_event)
+        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         # The next event may be of another subscription, so no schema is cached.
         wrap = partial(read_event, schemas=SchemaCache())
-        event = self._events.next(call, Deadline(timeout, cancel, MIN_WAIT_S), wrap)
+        event = receive(self._handle, lib.nx_session_next_event, "nx_event", deadline, wrap)
         assert event is not None  # A session's events have no end.
         return event
 
@@ -796,9 +794,9 @@ class Session(Uncopyable):
         Raises:
             DeadlineError: No event arrived in time.
         """
-        call = partial(wait, self._handle, lib.nx_session_next_clock_event)
+        read = lib.nx_session_next_clock_event
         deadline = Deadline(timeout, cancel, MIN_WAIT_S)
-        event = self._clock_events.next(call, deadline, read_clock_event)
+        event = receive(self._handle, read, "nx_clock_event", deadline, read_clock_event)
         assert event is not None  # A session's events have no end.
         return event
 
@@ -871,7 +869,6 @@ class Session(Uncopyable):
         domain: str | None = None,
         credit_batches: int = 1,
         credit_bytes: int | None = None,
-        settle: Literal["manual", "auto"] = "auto",
         reopen: bool = False,
         retry: bool = True,
         timeout: float | None = None,
@@ -888,8 +885,6 @@ class Session(Uncopyable):
                 stay below that timeout. Threads that share the consumer need one batch each.
             credit_bytes: The most unsettled bytes of Arrow IPC. It must hold the emitter's
                 largest batch. None asks for 8 MiB, and for up to 32 MiB if that is too little.
-            settle: With ``"auto"``, a delivery's block acknowledges it, or retries it after an
-                exception. With ``"manual"`` the block does neither.
             reopen: After STOP, make the next read wait for START and reopen the consumer,
                 provided that its fields are unchanged (Client manual, B-16). Needs the bundled
                 library.
@@ -904,8 +899,6 @@ class Session(Uncopyable):
         Raises:
             RejectedError: The server refused, for example during a transaction. See ``refusal``.
         """
-        if settle not in ("manual", "auto"):
-            raise InvalidArgumentError(f"settle must be 'manual' or 'auto', not {settle!r}")
         if reopen:
             require("nxx_consumer_reopen", "reopen=True")
         domain = self._resolve_domain(domain)
@@ -932,7 +925,7 @@ class Session(Uncopyable):
                     error.hint = self._suggest_names(emitter, "emitter", domain, deadline)
                 if error.refusal != OpenRefusal.INVALID_LIMITS or size == sizes[-1]:
                     raise
-        return Consumer(self._handle, domain, emitter, pointer, settle=settle, reopen=reopen)
+        return Consumer(self._handle, domain, emitter, pointer, reopen=reopen)
 
     def _retry_seconds(self, retry: bool, deadline: Deadline) -> float:
         """Return how long an open is retried while its endpoint is unavailable."""

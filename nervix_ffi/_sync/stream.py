@@ -3,15 +3,15 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator
-from functools import partial
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
-from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.owner import Owner, Release
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.marshal import NULL
+from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.errors import ClosedError
@@ -21,43 +21,39 @@ if TYPE_CHECKING:
 
 Item = TypeVar("Item")
 
+_UNREAD: dict[str, Callable[[CData, CData], None]] = {
+    "nx_delivery": lambda consumer, delivery: lib.nxx_consumer_unread(consumer, delivery),
+    "nx_event": lambda session, event: lib.nxx_session_unread(session, event, NULL),
+    "nx_clock_event": lambda session, event: lib.nxx_session_unread(session, NULL, event),
+}
 
-class Source(Generic[Item]):
-    """Receives objects from a C function that removes them from their queue.
 
-    If a call is interrupted before it can return its object, the next call returns it.
+def receive(
+    handle: Handle,
+    function: Callable[..., CData],
+    c_type: str,
+    deadline: Deadline,
+    wrap: Callable[[CData], Item],
+) -> Item | None:
+    """Wait for a delivery of a consumer or an event of a session. Return None at the end.
+
+    If this is interrupted, the item returns to the core's queue, where other readers find it. The
+    caller must return the result without calling anything, or it could still be lost.
     """
-
-    def __init__(self, c_type: str, release: Release) -> None:
-        self._new_owner = partial(Owner, c_type, release)
-        self._missed: deque[Owner] = deque()
-
-    def next(
-        self,
-        call: Callable[..., None],
-        deadline: Deadline,
-        wrap: Callable[[CData], Item],
-    ) -> Item | None:
-        """Wait for an object with ``call``, a partial ``wait``. Return None at the end.
-
-        The caller must return the result without calling anything, or it could still be lost.
-        """
-        received = take_first(self._missed) or self._new_owner()
-        try:
-            if not received:
-                call(deadline, TOKEN, received.address)
-            return wrap(received.pointer) if received else None
-        except BaseException:
-            if received:
-                self._missed.appendleft(received)
-            raise
+    received = Owner(c_type, getattr(lib, f"{c_type}_release"))
+    try:
+        wait(handle, function, deadline, TOKEN, received.address)
+        return wrap(received.pointer) if received else None
+    except BaseException:
+        if received:
+            with suppress(ClosedError):  # Nothing can read it any more.
+                _UNREAD[c_type](handle.pointer, received.pointer)
+        raise
 
 
-def bind_wait(
-    session: Handle, function: Callable[..., CData], pointer: CData
-) -> Callable[..., None]:
-    """Bind ``wait`` to a function of ``pointer``, so that closing the session ends the call."""
-    return partial(wait, session, lambda _, *arguments: function(pointer, *arguments))
+def bind(function: Callable[..., CData], pointer: CData) -> Callable[..., CData]:
+    """Let ``wait`` call a function of ``pointer`` on a session, whose closing then ends it."""
+    return lambda _, *arguments: function(pointer, *arguments)
 
 
 class CallIterator(Generic[Item]):

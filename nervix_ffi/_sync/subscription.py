@@ -21,6 +21,7 @@ from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.row_iterator import DecodedRows, iterate_rows
+from nervix_ffi._native.wait import wait
 from nervix_ffi._results.events import (
     Event,
     Rows,
@@ -29,7 +30,7 @@ from nervix_ffi._results.events import (
     read_event,
 )
 from nervix_ffi._sync.concurrency import to_thread
-from nervix_ffi._sync.stream import Stream, bind_wait
+from nervix_ffi._sync.stream import Stream, bind
 from nervix_ffi._util.text import printable_name
 from nervix_ffi.errors import (
     ClosedError,
@@ -345,8 +346,8 @@ class Subscription(Stream[Event]):
     def _wait_for(self, position: int, deadline: Deadline) -> bool:
         """Wait for the event at a position. Return False if the subscription ends before it."""
         arrived = ffi.new("bool *")
-        call = bind_wait(self._session, lib.nxx_subscription_wait, self._pointer)
-        call(deadline, position, TOKEN, arrived)
+        function = bind(lib.nxx_subscription_wait, self._pointer)
+        wait(self._session, function, deadline, position, TOKEN, arrived)
         return bool(arrived[0])
 
     def _raise_if_ended(self) -> None:

@@ -23,7 +23,7 @@ from nervix_ffi._results.clock_events import (
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._util.times import Duration, Timestamp
-from nervix_ffi.aio._stream import Source, Stream, bind_wait
+from nervix_ffi.aio._stream import Stream, bind, receive
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import (
@@ -226,7 +226,6 @@ class Clock(Stream[ClockEvent]):
     def __init__(self, session: Session, domain: str, pointer: CData, detach: Execution) -> None:
         self._session = session
         self._pointer = pointer
-        self._events = Source[ClockEvent]("nx_clock_event", lib.nx_clock_event_release)
         self._detach = detach
         self.domain = domain
 
@@ -363,5 +362,6 @@ class Clock(Stream[ClockEvent]):
             lib.nxx_execution_close_source(self._detach._pointer)
 
     async def _wait(self, deadline: Deadline) -> ClockEvent | None:
-        call = bind_wait(self._session._handle, lib.nxx_clock_next, self._pointer)
-        return await self._events.next(call, deadline, read_clock_event)
+        read = bind(lib.nxx_clock_next, self._pointer)
+        session = self._session._handle
+        return await receive(session, read, "nx_clock_event", deadline, read_clock_event)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
@@ -25,7 +24,7 @@ from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._util.times import Timestamp
 from nervix_ffi.aio._concurrency import call_handler, check_callback
 from nervix_ffi.aio._endpoint import Endpoint
-from nervix_ffi.aio._stream import CallIterator, Source, Stream
+from nervix_ffi.aio._stream import CallIterator, Stream, receive
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import EndpointState, Settlement
 from nervix_ffi.errors import (
@@ -83,17 +82,8 @@ class Consumer(Endpoint, Stream["Delivery"]):
     _closed_message = "the consumer was closed; open a new one"
 
     def __init__(
-        self,
-        session: Handle,
-        domain: str,
-        name: str,
-        pointer: CData,
-        *,
-        settle: Literal["manual", "auto"],
-        reopen: bool,
+        self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
     ) -> None:
-        self._deliveries = Source[Delivery]("nx_delivery", lib.nx_delivery_release)
-        self._auto_settle = settle == "auto"
         self._stop = CancelToken()
         super().__init__(session, domain, name, pointer, reopen=reopen)
 
@@ -175,7 +165,6 @@ class Consumer(Endpoint, Stream["Delivery"]):
         flush_timeout: float | None = FAILED_RUN_FLUSH_TIMEOUT_S
         try:
             async for delivery in self.deliveries(idle_timeout=idle_timeout):
-                delivery._on_exit = "ack"
                 delivery._pipelined = pipelined
                 async with delivery:
                     await self._handle_delivery(handler, delivery, on_error, max_attempts or 3)
@@ -206,7 +195,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
             is_last = on_error == "reject" and attempt >= max_attempts
             await delivery._settle_failure(error, attempt, reject=is_last)
         else:
-            if FAILED_ATTEMPTS and delivery._on_exit == "ack":
+            if FAILED_ATTEMPTS and delivery._may_ack:
                 FAILED_ATTEMPTS.discard((self.domain, self.name, delivery.identity))
 
     async def _flush_acks(self, handle: Handle, timeout: float | None) -> None:
@@ -268,12 +257,14 @@ class Consumer(Endpoint, Stream["Delivery"]):
         return None
 
     async def _wait(self, deadline: Deadline) -> Delivery | None:
+        wrap = partial(Delivery, self)
         try:
             while True:
                 handle = self._handle
                 try:
-                    call = partial(wait, handle, lib.nx_consumer_next)
-                    delivery = await self._deliveries.next(call, deadline, partial(Delivery, self))
+                    delivery = await receive(
+                        handle, lib.nx_consumer_next, "nx_delivery", deadline, wrap
+                    )
                     if delivery is not None:
                         delivery._unsettled = True  # An interrupted read discards its wrapper.
                     return delivery
@@ -290,8 +281,7 @@ def _prevents_ack(method: _Method) -> _Method:
 
     @wraps(method)
     def wrapper(self: Delivery, *args: Any, **kwargs: Any) -> object:
-        if self._on_exit == "ack":
-            self._on_exit = "retry"
+        self._may_ack = False
         return method(self, *args, **kwargs)
 
     return cast(_Method, wrapper)
@@ -338,14 +328,13 @@ class Delivery(ArrowRows, RowContainer):
     _depth = 0
     #: Whether the outermost block acknowledges it without waiting.
     _pipelined = False
+    #: Whether the end of a block that did not raise acknowledges it. Otherwise it is retried.
+    _may_ack = True
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
-        self._pid = os.getpid()
         self._handle = Handle("delivery", pointer)
         self._batch: Batch | None = None
-        #: How the end of a block that did not raise settles the delivery.
-        self._on_exit: Literal["ack", "retry"] | None = "ack" if consumer._auto_settle else None
         self.settlement: Settlement | int | None = None
         #: The native delivery until its attributes are read, which most handlers never do.
         self._source: CData | _Metadata = pointer
@@ -406,13 +395,12 @@ class Delivery(ArrowRows, RowContainer):
     async def __aexit__(self, kind: object, *_: object) -> None:
         self._depth -= 1
         if self._depth and kind is not None:  # Leave it to the error policy of ``run``.
-            if self._on_exit == "ack":
-                self._on_exit = "retry"
+            self._may_ack = False
             return
         try:
-            if self._on_exit is None or not self._unsettled:
+            if not self._unsettled or self.consumer._is_inherited:
                 return
-            if kind is not None or self._on_exit != "ack":
+            if kind is not None or not self._may_ack:
                 with suppress(Error):  # Without the retry it is redelivered too, only later.
                     await self.retry(timeout=EXIT_RETRY_TIMEOUT_S)
             elif self._pipelined and not self._depth:
@@ -427,7 +415,7 @@ class Delivery(ArrowRows, RowContainer):
             self.close()
 
     def __del__(self) -> None:
-        if self._unsettled and self._pid == os.getpid():  # Only the parent of a fork can settle.
+        if self._unsettled and not self.consumer._is_inherited:
             warnings.warn(
                 f"{self!r} was not settled, and is redelivered after the emitter's ACK TIMEOUT. "
                 "Call ack(), retry(), reject() or close() on each delivery",

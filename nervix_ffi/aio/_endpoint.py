@@ -53,6 +53,7 @@ class Endpoint(Uncopyable):
     ) -> None:
         self.domain = domain
         self.name = name
+        self._pid = os.getpid()
         self._handle = Handle(self._kind, pointer, session.log)
         self._reopens = reopen
         self._last_contract = self._read_contract(pointer)
@@ -166,11 +167,16 @@ class Endpoint(Uncopyable):
         except ClosedError:
             return EndpointState.CLOSED
 
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this is a forked child. Only the parent can settle or close on the server."""
+        return os.getpid() != self._pid
+
     async def _close(self, deadline: Deadline) -> None:
         """Close the endpoint. If the wait ends early, closing continues in the background."""
         handle = self._handle
         try:
-            if not handle.closed:
+            if not handle.closed and not self._is_inherited:
                 await wait(handle, self._function("close"), deadline, TOKEN)
         except ClosedError:
             if not handle.closed:  # Otherwise another task closed it first.

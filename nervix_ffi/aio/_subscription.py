@@ -30,7 +30,8 @@ from nervix_ffi._results.events import (
 )
 from nervix_ffi._util.text import printable_name
 from nervix_ffi.aio._concurrency import to_thread
-from nervix_ffi.aio._stream import Stream, bind_wait
+from nervix_ffi.aio._stream import Stream, bind
+from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import (
     ClosedError,
     DeadlineError,
@@ -350,8 +351,8 @@ class Subscription(Stream[Event]):
     async def _wait_for(self, position: int, deadline: Deadline) -> bool:
         """Wait for the event at a position. Return False if the subscription ends before it."""
         arrived = ffi.new("bool *")
-        call = bind_wait(self._session, lib.nxx_subscription_wait, self._pointer)
-        await call(deadline, position, TOKEN, arrived)
+        function = bind(lib.nxx_subscription_wait, self._pointer)
+        await wait(self._session, function, deadline, position, TOKEN, arrived)
         return bool(arrived[0])
 
     def _raise_if_ended(self) -> None:

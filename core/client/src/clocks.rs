@@ -6,7 +6,7 @@ use nervix_engine::{
 };
 
 use crate::cancel::Cancel;
-use crate::session::{unexpected, Execution, Session};
+use crate::session::{unexpected, Execution, Released, Session};
 
 /// A reader for one domain's clock. Its events bypass [`Session::next_clock_event`]. It does not
 /// keep the session alive.
@@ -73,6 +73,13 @@ impl Session {
             CallResult::ClockEvent(event) => Ok(event),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Returns an event of [`Session::next_clock_event`] or [`Clock::next`] to its queue, without
+    /// blocking.
+    pub fn unread_clock_event(&self, event: &ClockEvent) {
+        let result = CallResult::ClockEvent(event.clone());
+        self.release(Released::Unread(Box::new(result)));
     }
 
     /// Returns the latest known state of an attached clock, without blocking.

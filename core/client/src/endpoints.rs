@@ -8,13 +8,13 @@ use bytes::Bytes;
 use nervix_batch::{difference, Batch, BatchError};
 use nervix_engine::{
     Call, CallResult, Contract, Decision, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
-    OpenRequest, ReopenReason, Role, Settlement, SubmissionOutcome,
+    OpenRequest, ReopenReason, Role, Settlement, Stop, SubmissionOutcome,
 };
 use nervix_wire::types::{ProducerAdmission, RowField};
 
 use crate::cancel::Cancel;
 use crate::ledger::{Ledger, Submission};
-use crate::session::{unexpected, Session};
+use crate::session::{unexpected, Released, Session};
 use crate::writers::{Batching, Writer};
 
 /// The maximum credit in batches (P-1).
@@ -360,10 +360,23 @@ impl Consumer {
         let endpoint = &self.endpoint;
         // A delivery cannot be settled without its consumer, which keeps the session open.
         let session = endpoint.session.weak_handle()?;
-        match session.call(Call::NextDelivery(endpoint.id), cancel, None)? {
-            CallResult::Delivery(delivery) => Ok(self.delivery(session, delivery)),
-            other => Err(unexpected(&other)),
+        let is_cancelled = || cancel.and_then(Cancel::stop_reason) == Some(Stop::Cancelled);
+        match session.call(Call::NextDelivery(endpoint.id), cancel, None) {
+            Ok(CallResult::Delivery(delivery)) => Ok(self.delivery(session, delivery)),
+            Ok(other) => Err(unexpected(&other)),
+            // It is reported only once, and a host ignores the error of a call that it cancelled.
+            Err(error) if error.kind == ErrorKind::Interrupted && is_cancelled() => {
+                session.enter(|engine, now| engine.unread_interruption(now, endpoint.id, error))?;
+                Err(Error::new(ErrorKind::Cancelled, "the read was cancelled"))
+            }
+            Err(error) => Err(error),
         }
+    }
+
+    /// Returns a delivery of [`Consumer::next`] to its queue, without blocking.
+    pub fn unread(&self, delivery: &Delivery) {
+        let result = CallResult::Delivery(delivery.delivery.clone());
+        delivery.session.release(Released::Unread(Box::new(result)));
     }
 
     /// Waits until the acknowledgements of [`Delivery::start_ack`] so far are resolved.

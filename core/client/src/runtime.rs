@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::{io, thread};
 
+use nervix_engine::{Error, ErrorKind};
 use tokio::runtime::{Builder, Handle};
 
 use crate::fork;
@@ -40,13 +41,21 @@ static FIRST: Generation = Generation::new();
 /// Sessions are assigned to workers round-robin.
 static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the runtime for a new session, starting the workers if necessary.
-pub(crate) fn handle() -> Result<&'static Handle, String> {
+/// Returns the runtime for a new session. Only a session may take a turn.
+pub(crate) fn next_worker() -> Result<&'static Handle, Error> {
+    worker(NEXT_WORKER.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Returns the worker whose turn it is, starting the workers if necessary.
+pub(crate) fn worker(turn: usize) -> Result<&'static Handle, Error> {
     let mut slot = &FIRST;
     for _ in 0..fork::generation() {
         slot = slot.next.get_or_init(|| Box::new(Generation::new()));
     }
-    let spawn_error = |error| format!("the threads of the client could not be started: {error}");
+    let spawn_error = |error| {
+        let reason = format!("the threads of the client could not be started: {error}");
+        Error::new(ErrorKind::Connect, reason)
+    };
     let _starting = lock(&slot.starting);
     let workers = match slot.workers.get() {
         Some(workers) => workers,
@@ -58,11 +67,10 @@ pub(crate) fn handle() -> Result<&'static Handle, String> {
             slot.workers.get_or_init(|| started)
         }
     };
-    let index = NEXT_WORKER.fetch_add(1, Ordering::Relaxed);
-    let worker = index.checked_rem(workers.len());
+    let worker = turn.checked_rem(workers.len());
     worker
         .and_then(|worker| workers.get(worker))
-        .ok_or_else(|| "the client has no threads".to_owned())
+        .ok_or_else(|| Error::new(ErrorKind::Connect, "the client has no threads"))
 }
 
 fn start() -> io::Result<Handle> {

@@ -132,6 +132,7 @@ impl Subscription {
             name: event.name.clone(),
             generation: event.generation,
             kind,
+            arrival: event.arrival,
         }))
     }
 

@@ -14,6 +14,9 @@ use crate::restoration::RestorationCause;
 use crate::servers::{Backoff, Jitter, BACKGROUND_BACKOFF};
 use crate::time::{nanos, Instant, Wakeup};
 
+/// How many ended attachments are kept before those without unread events are removed.
+const MAX_ENDED: usize = 64;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttachState {
     /// This exchange delivers the clock's frames.
@@ -63,11 +66,23 @@ impl UnreadEvents {
     }
 }
 
+/// The changes that waiting calls have not seen yet.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The attachments that may have an event to read, or have ended.
+    pub(crate) events: BTreeSet<ClockId>,
+    /// The domains whose clock may have been replaced, lost, restored or detached.
+    pub(crate) states: BTreeSet<Arc<str>>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
     clocks: BTreeMap<Arc<str>, Clock>,
-    /// Ended attachments that still have unread events.
+    /// Ended attachments. They outlast their last event, which may be returned unread.
     ended: BTreeMap<Arc<str>, Clock>,
+    /// Includes every domain whose clock is not attached on the current exchange.
+    unattached: BTreeSet<Arc<str>>,
+    changes: Changes,
     /// The most recently allocated clock ID.
     last_id: u64,
     /// The most recently allocated sequence number.
@@ -126,10 +141,11 @@ impl Clocks {
     pub(crate) fn remove_reader(&mut self, id: ClockId) {
         if let Some(clock) = self.find_mut(id) {
             clock.readers = clock.readers.saturating_sub(1);
+            self.changes.events.insert(id);
         }
     }
 
-    /// Finds an attachment that is active or has unread events.
+    /// Finds an attachment that is active or has ended recently.
     fn find_mut(&mut self, id: ClockId) -> Option<&mut Clock> {
         self.clocks
             .values_mut()
@@ -154,6 +170,7 @@ impl Clocks {
         let domain: Arc<str> = Arc::from(domain);
         // Discard unread events of an earlier attachment. If the clock was interrupted or the
         // attach was abandoned, queue a state event so that one precedes the first tick (B-9).
+        self.touch(&domain);
         let previous = self.clocks.remove(&domain);
         self.ended.remove(&domain);
         self.last_id = self.last_id.saturating_add(1);
@@ -216,6 +233,7 @@ impl Clocks {
             clock.state = AttachState::Attached(conn);
             clock.attaching = None;
             clock.backoff.reset();
+            self.touch(domain);
         }
     }
 
@@ -262,6 +280,7 @@ impl Clocks {
 
     /// Makes every clock due, so that clocks are restored first on the new exchange (D-5).
     pub(crate) fn on_exchange_opened(&mut self) {
+        self.unattached = self.clocks.keys().cloned().collect();
         for clock in self.clocks.values_mut() {
             clock.attaching = None;
             if let AttachState::Waiting(due) = &mut clock.state {
@@ -284,6 +303,7 @@ impl Clocks {
 
     /// Removes the clock and its unread events (K-3).
     pub(crate) fn on_detached(&mut self, domain: &str) {
+        self.touch(domain);
         self.clocks.remove(domain);
         self.ended.remove(domain);
     }
@@ -293,6 +313,9 @@ impl Clocks {
         if let Some(mut clock) = self.clocks.remove(domain) {
             clock.forget_tick();
             clock.unread.ended = Some(reason);
+            if self.ended.len() >= MAX_ENDED {
+                self.ended.retain(|_, ended| ended.unread.any());
+            }
             self.ended.insert(Arc::clone(&clock.domain), clock);
             self.touch(domain);
         }
@@ -344,7 +367,7 @@ impl Clocks {
         } else if ticked.generation > clock.clock.generation {
             clock.early_tick = Some((ticked.generation, tick));
         }
-        self.touch(&ticked.domain);
+        self.announce(&ticked.domain);
     }
 
     /// Interrupts the clocks attached on a lost exchange (K-5).
@@ -368,7 +391,11 @@ impl Clocks {
     }
 
     /// The domains to attach now on the current exchange.
-    pub(crate) fn due(&self, now: Instant, current: ConnId) -> Vec<Arc<str>> {
+    pub(crate) fn due(&mut self, now: Instant, current: ConnId) -> Vec<Arc<str>> {
+        self.unattached.retain(|domain| {
+            let clock = self.clocks.get(domain);
+            clock.is_some_and(|clock| clock.state != AttachState::Attached(current))
+        });
         let due = |clock: &&Clock| {
             clock.attaching.is_none()
                 && !clock.detaching
@@ -377,15 +404,19 @@ impl Clocks {
                     AttachState::Waiting(due) => due.is_none_or(|due| due <= now),
                 }
         };
-        self.clocks
-            .values()
+        self.unattached()
             .filter(due)
             .map(|clock| Arc::clone(&clock.domain))
             .collect()
     }
 
+    fn unattached(&self) -> impl Iterator<Item = &Clock> {
+        let domains = self.unattached.iter();
+        domains.filter_map(|domain| self.clocks.get(domain))
+    }
+
     pub(crate) fn timers(&self, wakeup: &mut Wakeup) {
-        for clock in self.clocks.values() {
+        for clock in self.unattached() {
             if let AttachState::Waiting(Some(due)) = clock.state {
                 wakeup.at(due);
             }
@@ -399,10 +430,9 @@ impl Clocks {
         attached.map(|clock| Arc::clone(&clock.domain)).collect()
     }
 
-    /// Returns whether any clock is still attached on `conn`.
+    /// Returns whether any clock is still attached on a retired exchange.
     pub(crate) fn any_attached_on(&self, conn: ConnId) -> bool {
-        self.clocks
-            .values()
+        self.unattached()
             .any(|clock| clock.state == AttachState::Attached(conn))
     }
 
@@ -414,15 +444,46 @@ impl Clocks {
         let Some(clock) = self.find_mut(id) else {
             return Next::EndOfStream;
         };
-        let Some(kind) = clock.take() else {
-            return Next::Nothing;
-        };
+        let kind = clock.take();
         let domain = Arc::clone(&clock.domain);
         if !clock.unread.any() {
             clock.sequence = 0;
-            self.ended.retain(|_, ended| ended.id != id);
         }
-        Next::Event(ClockEvent { domain, kind })
+        match kind {
+            Some(kind) => Next::Event(ClockEvent { domain, kind }),
+            None if self.ended.contains_key(&domain) => Next::EndOfStream,
+            None => Next::Nothing,
+        }
+    }
+
+    /// Marks an event that was taken as unread again. Later events coalesce with it as usual.
+    pub(crate) fn unread(&mut self, event: ClockEvent) {
+        let ended = self.ended.get_mut(&event.domain);
+        let has_ended = ended.is_some();
+        let Some(clock) = ended.or_else(|| self.clocks.get_mut(&event.domain)) else {
+            return;
+        };
+        let is_attached = matches!(clock.state, AttachState::Attached(_));
+        let unread = &mut clock.unread;
+        match event.kind {
+            ClockEventKind::Interrupted => {
+                unread.interrupted = true;
+                // A state must end the gap, even if another reader has taken one.
+                unread.state |= is_attached;
+            }
+            ClockEventKind::RestorationFailed { .. } if !is_attached => {
+                unread.restoration_failed.get_or_insert(event.kind);
+            }
+            ClockEventKind::State(_) => unread.state |= is_attached,
+            ClockEventKind::Tick { tick, .. } => unread.tick |= clock.tick == Some(tick),
+            ClockEventKind::Ended(reason) if has_ended => unread.ended = Some(reason),
+            ClockEventKind::RestorationFailed { .. } | ClockEventKind::Ended(_) => {}
+        }
+        self.announce(&event.domain);
+    }
+
+    pub(crate) fn take_changes(&mut self) -> Changes {
+        std::mem::take(&mut self.changes)
     }
 
     fn oldest(&self) -> Option<ClockId> {
@@ -434,13 +495,21 @@ impl Clocks {
             .map(|clock| clock.id)
     }
 
-    /// Assigns a sequence number when a clock gets its first unread event.
+    /// Must accompany every change to a clock other than a tick.
     fn touch(&mut self, domain: &str) {
-        let clock = self
-            .clocks
-            .get_mut(domain)
-            .or_else(|| self.ended.get_mut(domain));
-        if let Some(clock) = clock.filter(|clock| clock.unread.any() && clock.sequence == 0) {
+        self.unattached.insert(Arc::from(domain));
+        self.changes.states.insert(Arc::from(domain));
+        self.announce(domain);
+    }
+
+    /// Notifies a clock's readers, and assigns a sequence number to its first unread event.
+    fn announce(&mut self, domain: &str) {
+        let clock = self.clocks.get_mut(domain);
+        let Some(clock) = clock.or_else(|| self.ended.get_mut(domain)) else {
+            return;
+        };
+        self.changes.events.insert(clock.id);
+        if clock.unread.any() && clock.sequence == 0 {
             self.last_sequence = self.last_sequence.saturating_add(1);
             clock.sequence = self.last_sequence;
         }

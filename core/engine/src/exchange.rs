@@ -8,6 +8,7 @@ use nervix_wire::types::{ClientMessage, ClientRequest, Reply, ReplyBody, ServerB
 use nervix_wire::{Dialect, EncodeError, Outgoing, ProtocolVersion, Reassembler, Violation};
 
 use crate::api::{CallId, ConnId, EndpointId, ExecutionId, Role, SubscriptionId};
+use crate::invariant::deduct;
 use crate::origin::Origin;
 use crate::time::{nanos, Instant};
 
@@ -394,7 +395,7 @@ impl Exchange {
         self.pending.retain(|id, pending| {
             let is_retained = keep(&pending.purpose);
             if let (false, Some(parts)) = (is_retained, &pending.parts) {
-                *reassembly_bytes = reassembly_bytes.saturating_sub(parts.received());
+                deduct(reassembly_bytes, parts.received());
             }
             if !is_retained && limited.remove(id) {
                 abandoned.insert(*id);

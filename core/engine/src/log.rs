@@ -126,13 +126,18 @@ impl SessionLog {
             CallResult::Outcome(_) => &mut counts.commands,
             CallResult::Event(event) => return self.count_event(event),
             CallResult::Submitted(_) => &mut counts.batches_sent,
-            CallResult::Delivery(_) => &mut counts.deliveries,
+            CallResult::Delivery(delivery) if !delivery.arrival.is_counted => {
+                &mut counts.deliveries
+            }
             _ => return,
         };
         add(counter, 1);
     }
 
     pub(crate) fn count_event(&mut self, event: &Event) {
+        if event.arrival.is_counted {
+            return;
+        }
         let counts = &mut self.counts;
         match &event.kind {
             EventKind::Rows(rows) => add(&mut counts.rows, rows.row_count()),

@@ -26,6 +26,10 @@ export! {
         out.put_shared(Arc::new(consumer.next(cancel.as_ref())?))
     }
 
+    fn nxx_consumer_unread(consumer: &Consumer, delivery: &Delivery) {
+        consumer.unread(delivery)
+    }
+
     fn nxx_consumer_flush_acks(consumer: &Consumer, cancel: Option<Cancel>) -> FfiResult {
         consumer.flush_acks(cancel.as_ref())
     }

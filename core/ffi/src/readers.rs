@@ -78,6 +78,19 @@ export! {
         out.put_shared(clock.next(cancel.as_ref())?.map(Arc::new))
     }
 
+    fn nxx_session_unread(
+        session: &Session,
+        event: Option<&Event>,
+        clock_event: Option<&ClockEvent>,
+    ) {
+        if let Some(event) = event {
+            session.unread_event(event);
+        }
+        if let Some(event) = clock_event {
+            session.unread_clock_event(event);
+        }
+    }
+
     fn nxx_session_sleep_until(
         session: &Session,
         planned: &DomainClock,

@@ -340,9 +340,13 @@ impl Harness {
             }
             14 if !self.deliveries.is_empty() => {
                 let delivery = u.choose(&self.deliveries)?.clone();
-                let decision = match u.int_in_range(0..=2)? {
+                let decision = match u.int_in_range(0..=3)? {
                     0 => Decision::Ack,
                     1 => Decision::Retry,
+                    2 => {
+                        self.engine.unread(now, CallResult::Delivery(delivery));
+                        return Ok(());
+                    }
                     _ => Decision::Reject(<&str>::arbitrary(u)?.to_owned()),
                 };
                 self.call(Call::Settle(delivery, decision));

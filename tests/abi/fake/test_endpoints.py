@@ -63,8 +63,6 @@ def test_open_errors(session: Session) -> None:
             open_endpoint("x", "id U99")
         with pytest.raises(errors.InvalidArgumentError):
             open_endpoint("x", "id " + "VEC<" * 40 + "U8" + ">" * 40)
-    with pytest.raises(errors.InvalidArgumentError, match="auto"):
-        session.open_consumer("x", FIELDS, settle="always")
 
 
 @pytest.mark.rule("B-14")
@@ -306,7 +304,7 @@ def test_settlement_errors(session: Session, consumer: Consumer) -> None:
 
 @pytest.mark.rule("B-15")
 def test_auto_settlement(session: Session) -> None:
-    consumer = session.open_consumer("out", FIELDS, settle="auto")
+    consumer = session.open_consumer("out", FIELDS)
     for settlement in (Settlement.CONFIRMED, Settlement.STALE_REFERENCE):
         session.execute(f"settle {settlement.value}")
         with deliver(session, consumer) as delivery:
@@ -324,7 +322,7 @@ def test_auto_settlement(session: Session) -> None:
 
 @pytest.mark.rule("B-15")
 def test_auto_settlement_skips_handled_delivery(session: Session) -> None:
-    consumer = session.open_consumer("out", FIELDS, settle="auto")
+    consumer = session.open_consumer("out", FIELDS)
     with deliver(session, consumer) as delivery:
         calls = fake.fake_executed()
         delivery.reject("invalid")

@@ -9,8 +9,10 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pyarrow
 import pytest
@@ -225,6 +227,27 @@ def test_clock_events(nervix: Any, node: LoopbackNode, session: Any) -> None:
     assert (list(clock), session.domain_clock("shop")) == ([], None)
     with nervix.connect(node.uri, domain="missing") as lost, pytest.raises(nervix.RejectedError):
         lost.attach_clock()
+
+
+def test_interrupted_reads_lose_nothing(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    def read_again(read: Any, module: Any, wrapper: str) -> Any:
+        interruption = patch.object(module, wrapper, side_effect=KeyboardInterrupt)
+        with interruption, pytest.raises(KeyboardInterrupt):
+            read(timeout=TIMEOUT_S)
+        return read(timeout=0)
+
+    session.execute("CREATE SUBSCRIPTION watch TO sales;")
+    with session.open_consumer("ledger") as ledger:
+        node.publish("sales", ROWS[:1], domain="shop")
+        assert read_again(session.next_event, nervix._sync.session, "read_event").rows() == ROWS[:1]
+        with read_again(ledger.next, nervix._sync.consumer, "Delivery") as delivery:
+            assert delivery.rows() == ROWS[:1]
+    clock = session.attach_clock()
+    next_event = partial(read_again, clock.next, nervix._sync.clock, "read_clock_event")
+    session.execute("STOP;")
+    assert isinstance(next_event(), nervix.ClockChanged)
+    node.control("remove_domain", domain="shop")
+    assert isinstance(next_event(), nervix.ClockEnded)
 
 
 def test_session_reader_leaves_events_to_clock(nervix: Any, session: Any) -> None:

@@ -14,9 +14,10 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import aio
+from nervix_ffi.enums import ClockState
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, node_with, publish
-from tests.support.endpoints import COMBINED_GRAPH, override_reply, rows
+from tests.support import DOMAIN, TIMEOUT_S, eventually, node_with, publish
+from tests.support.endpoints import COMBINED_GRAPH, execute, override_reply, rows
 
 node = node_with(COMBINED_GRAPH)
 
@@ -109,11 +110,71 @@ async def test_cancelled_submit_is_atomic(node: LoopbackNode, session: aio.Sessi
     assert producer.pending() == [first]
     with pytest.raises(nervix_ffi.DeadlineError):
         await producer.submit(rows(3), timeout=0.02)
-    async with session.open_consumer("out", settle="auto") as out:
+    async with session.open_consumer("out") as out:
         async with await out.next(timeout=TIMEOUT_S):
             pass
         await producer.close(timeout=TIMEOUT_S)
     assert node.counts()["batches"]["received"] == 1
+
+
+async def cancel_on_arrival(
+    read: Callable[[], Awaitable[Any]], cause: Callable[[], object], has_arrived: Callable[[], bool]
+) -> Any:
+    """Cancel the first of two readers after an item has arrived. Return the second's result."""
+    first, second = [asyncio.ensure_future(read()) for _ in range(2)]
+    await asyncio.sleep(0.02)
+    cause()
+    eventually(has_arrived)  # It blocks the loop, so the first task cannot take the item.
+    first.cancel()
+    return await second
+
+
+@with_async_session
+async def test_cancelled_read_passes_its_delivery_on(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    async with session.open_consumer("out") as out:
+        with node.connect(domain=DOMAIN) as other, other.open_producer("gated") as producer:
+            delivery = await cancel_on_arrival(
+                out.next,
+                lambda: producer.submit(rows(1)),
+                lambda: session.stats()["deliveries"] > 0,
+            )
+            await delivery.ack()
+        assert session.stats()["deliveries"] == 1
+
+
+@with_async_session
+async def test_cancelled_read_passes_its_interruption_on(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    async with session.open_consumer("out") as out:
+        with pytest.raises(nervix_ffi.InterruptedReadError):
+            await cancel_on_arrival(
+                out.next, lambda: node.control("cut"), lambda: session.stats()["connections"] > 1
+            )
+
+
+@with_async_session
+async def test_cancelled_read_passes_its_event_on(node: LoopbackNode, session: aio.Session) -> None:
+    await session.execute("CREATE SUBSCRIPTION s TO readings;")
+    event = await cancel_on_arrival(
+        session.next_event, lambda: publish(node, 7), lambda: session.stats()["events"] > 0
+    )
+    assert [row["id"] for row in event.rows()] == [7]
+
+
+@with_async_session
+async def test_cancelled_read_passes_its_clock_event_on(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    async with session.attach_clock() as clock:
+        event = await cancel_on_arrival(
+            clock.next,
+            lambda: execute(node, "STOP;"),
+            lambda: clock.read().state == ClockState.STOPPED,
+        )
+    assert isinstance(event, nervix_ffi.ClockChanged)
 
 
 @pytest.mark.unix

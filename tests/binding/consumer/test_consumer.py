@@ -591,7 +591,7 @@ def test_auto_settles_on_block_exit(
     node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer
 ) -> None:
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
-    with consumer(session, settle="auto") as reading:
+    with consumer(session) as reading:
         with pytest.raises(KeyError), next_delivery(reading) as first:
             raise KeyError
         with next_delivery(reading) as second:
@@ -610,7 +610,7 @@ def test_auto_retry_continues_in_background(
 ) -> None:
     node.control("clock", frozen=True)
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    with consumer(session, settle="auto") as reading:
+    with consumer(session) as reading:
         first = next_delivery(reading)
         node.control("delay", kind="SettleEmitterBatchRequest", when="before")
         begun = time.monotonic()
@@ -626,13 +626,14 @@ def test_auto_retry_continues_in_background(
 
 
 @pytest.mark.rule("B-15")
-def test_manual_mode_does_not_settle_on_block_exit(
+def test_delivery_outside_a_block_is_not_settled(
     node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    with consumer(session, settle="manual") as receiver:
-        with next_delivery(receiver) as delivery:
-            delivery.rows()
+    with consumer(session) as receiver:
+        delivery = next_delivery(receiver)
+        delivery.rows()
+        delivery.close()
         assert settlements(node) == 0
 
 
@@ -654,7 +655,7 @@ def test_auto_settling_loop_survives_failed_acks(
     seen: list[int] = []
     for number in range(len(FAULTS)):
         feed.submit(rows(number), timeout=TIMEOUT_S)
-    with consumer(session, settle="auto") as receiver:
+    with consumer(session) as receiver:
         for delivery in receiver:
             with delivery:
                 (number,) = ids(delivery)

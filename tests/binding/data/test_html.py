@@ -19,7 +19,7 @@ def test_rows_table_is_truncated(shop: dict[str, Any]) -> None:
     with session.subscribe("sales") as sales:
         assert "<td>lamp</td><td>4200</td>" in sales.next(timeout=10)._repr_html_()
     with (
-        session.open_consumer("ledger", settle="auto") as ledger,
+        session.open_consumer("ledger") as ledger,
         ledger.next(timeout=10) as delivery,
     ):
         assert "<td>lamp</td><td>4200</td>" in delivery._repr_html_()

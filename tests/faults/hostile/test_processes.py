@@ -155,6 +155,14 @@ def test_exit_with_everything_open_and_in_cycles() -> None:
 # ---- forks
 
 
+@pytest.mark.unix
+@pytest.mark.rule("B-2")
+def test_forked_child_closes_quietly() -> None:
+    process = start_python(program("faults/fork_closing"))
+    assert finish(process) == ("", "")
+    assert process.returncode == 0
+
+
 @pytest.mark.timing
 @pytest.mark.unix
 @pytest.mark.rule("B-2")

@@ -10,7 +10,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import pyarrow
@@ -505,7 +505,6 @@ class ConsumerWorker(Worker):
                 FIELDS,
                 domain=DOMAIN,
                 credit_batches=self.rng.randint(1, 8),
-                settle="manual",
                 **self.calls.limits(),
             )
         )
@@ -529,7 +528,7 @@ class ConsumerWorker(Worker):
         except nervix_ffi.ReopenRequiredError:
             self.reopen()
             return True
-        with delivery:
+        with closing(delivery):
             stale = self.ledger.delivered(delivery.identity, self.rows(delivery))
             self.decide(delivery, stale)
         return True
@@ -697,9 +696,7 @@ class ShortSessionWorker(Worker):
             producer.close(**self.calls.limits())
 
     def consume(self, session: nervix_ffi.Session) -> None:
-        consumer = session.open_consumer(
-            EMITTER, FIELDS, domain=DOMAIN, settle="manual", **self.calls.limits()
-        )
+        consumer = session.open_consumer(EMITTER, FIELDS, domain=DOMAIN, **self.calls.limits())
         if self.rng.random() < 0.5:
             consumer.close(**self.calls.limits())
 

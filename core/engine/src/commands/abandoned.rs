@@ -3,6 +3,7 @@
 use super::execution::Execution;
 use super::{CommandContext, Commands, CLOCK_CLEANUP_CALL};
 use crate::api::ExecutionId;
+use crate::invariant::expected;
 use crate::statement::{route, Route};
 
 impl Commands {
@@ -52,7 +53,7 @@ impl Commands {
         if self.in_flight.contains_key(&id) {
             return false;
         }
-        let Some(open) = self.executions.get_mut(&id) else {
+        let Some(open) = expected(self.executions.get_mut(&id)) else {
             return true;
         };
         // Running it again must open anew instead of replaying this outcome.

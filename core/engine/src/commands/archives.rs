@@ -18,6 +18,7 @@ use crate::api::{
     truncate_message, ArchiveEnd, ArchiveStep, Cause, ConnId, Disposition, ErrorKind, ExecutionId,
     Local, Outcome, Output,
 };
+use crate::invariant::expected;
 use crate::origin::Origin;
 use crate::statement::{backup_file, Route, TransactionEffect};
 use crate::status::{is_temporary, INTERNAL, OUT_OF_RANGE, UNAUTHENTICATED, UNAVAILABLE};
@@ -110,7 +111,7 @@ impl Commands {
 
     /// Downloads the archive of a completed backup. Returns false for any other command.
     pub(super) fn download(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId) -> bool {
-        let Some(execution) = self.executions.get(&id) else {
+        let Some(execution) = expected(self.executions.get(&id)) else {
             return false;
         };
         let Some(summary) = execution
@@ -143,7 +144,7 @@ impl Commands {
             .queue
             .front()
             .map(|run| run.deadline().since(cx.session.now));
-        let Some(archive) = self.archive_mut(id) else {
+        let Some(archive) = expected(self.archive_mut(id)) else {
             return;
         };
         let conn = ConnId::next(cx.next_conn);
@@ -197,7 +198,7 @@ impl Commands {
         let Some(id) = self.archive_steps.remove(&conn) else {
             return;
         };
-        let Some(archive) = self.archive_mut(id) else {
+        let Some(archive) = expected(self.archive_mut(id)) else {
             return;
         };
         archive.step = None;
@@ -237,7 +238,7 @@ impl Commands {
 
     /// Handles the reply to an upload (U-3, U-4).
     fn on_uploaded(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId, reply: UploadReply) {
-        let Some(execution) = self.executions.get(&id) else {
+        let Some(execution) = expected(self.executions.get(&id)) else {
             return;
         };
         let is_refused = matches!(reply.disposition, UploadDisposition::UploadFailed(_));
@@ -301,7 +302,7 @@ impl Commands {
 
     /// Handles the reply to a restore (W-3 to W-5).
     fn on_restored(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId, reply: RestoreReply) {
-        let Some(execution) = self.executions.get(&id) else {
+        let Some(execution) = expected(self.executions.get(&id)) else {
             return;
         };
         let is_refused = matches!(

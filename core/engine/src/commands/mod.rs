@@ -9,6 +9,7 @@ use crate::api::{
 use crate::clocks::Clocks;
 use crate::context::Context;
 use crate::exchange::Exchange;
+use crate::invariant::expected;
 use crate::origin::Origin;
 use crate::reference::is_uuid_v7;
 use crate::servers::{ServerList, RETRY_BACKOFF};
@@ -307,7 +308,7 @@ impl Commands {
     /// Returns the executions whose request is in flight, with its exchange.
     fn executions_in_flight(&self) -> impl Iterator<Item = (&Execution, ConnId)> {
         let in_flight = self.in_flight.iter();
-        in_flight.filter_map(|(id, conn)| Some((self.executions.get(id)?, *conn)))
+        in_flight.filter_map(|(id, conn)| Some((expected(self.executions.get(id))?, *conn)))
     }
 
     /// Records the terminal outcome. The command's calls receive it in queue order.

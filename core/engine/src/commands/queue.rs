@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::api::{CallId, ExecutionId};
+use crate::invariant::expected;
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
 
@@ -133,7 +134,7 @@ impl Queue {
 
     pub(super) fn expired(&self, now: Instant) -> impl Iterator<Item = &Run> {
         let expired = self.by_deadline.range(..=(now, Sequence::MAX));
-        expired.filter_map(|(_, sequence)| self.runs.get(sequence))
+        expired.filter_map(|(_, sequence)| expected(self.runs.get(sequence)))
     }
 
     pub(super) fn timers(&self, wakeup: &mut Wakeup) {
@@ -153,10 +154,11 @@ impl Queue {
         self.by_execution.insert((run.execution, sequence));
         self.by_deadline.insert((run.deadline, sequence));
         self.runs.insert(sequence, run);
+        debug_assert_eq!(self.runs.len(), self.by_call.len(), "a place is taken");
     }
 
     fn take(&mut self, sequence: Sequence) -> Option<Run> {
-        let run = self.runs.remove(&sequence)?;
+        let run = expected(self.runs.remove(&sequence))?;
         self.by_call.remove(&run.call);
         self.by_execution.remove(&(run.execution, sequence));
         self.by_deadline.remove(&(run.deadline, sequence));

@@ -18,6 +18,7 @@ use crate::api::{
 };
 use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::PendingRequest;
+use crate::invariant::expected;
 use crate::statement::{Route, TransactionEffect};
 
 /// After this many redirects, a server's leadership claim no longer skips a command's backoff.
@@ -143,7 +144,7 @@ impl Commands {
     }
 
     fn check_outcome(&self, id: ExecutionId, reply: &CommandOutcome) -> Result<(), Violation> {
-        let Some(execution) = self.executions.get(&id) else {
+        let Some(execution) = expected(self.executions.get(&id)) else {
             return Ok(());
         };
         if *execution.reference != *reply.execution_reference {
@@ -312,7 +313,7 @@ impl Commands {
         id: ExecutionId,
         rejected: &RequestRejected,
     ) {
-        let Some(execution) = self.executions.get_mut(&id) else {
+        let Some(execution) = expected(self.executions.get_mut(&id)) else {
             return;
         };
         // A command whose reply is too large has run (C-8).
@@ -357,7 +358,7 @@ impl Commands {
         id: ExecutionId,
         reply: SubscribeOutcome,
     ) -> Result<(), Violation> {
-        let Some(execution) = self.executions.get(&id) else {
+        let Some(execution) = expected(self.executions.get(&id)) else {
             return Ok(());
         };
         let (disposition, subscription) = match reply.disposition {

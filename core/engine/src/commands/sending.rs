@@ -13,6 +13,7 @@ use super::outcomes::local;
 use super::{unknown_execution, CommandContext, Commands};
 use crate::api::{ArchiveStep, ConnId, Disposition, ErrorKind, ExecutionId, Outcome};
 use crate::exchange::{PendingRequest, SendError};
+use crate::invariant::expected;
 use crate::statement::{is_one_statement, route, Route, TransactionEffect};
 use crate::subscriptions::SubscriptionState;
 
@@ -42,7 +43,7 @@ impl Commands {
     /// A command keeps its outcome (B-1). So does a statement whose caller stopped waiting, until
     /// one call has recovered it.
     pub(super) fn discard_stale_outcome(&mut self, cx: &CommandContext<'_>, id: ExecutionId) {
-        let Some(execution) = self.executions.get_mut(&id) else {
+        let Some(execution) = expected(self.executions.get_mut(&id)) else {
             return;
         };
         let Some(outcome) = &execution.outcome else {
@@ -112,7 +113,7 @@ impl Commands {
     }
 
     fn attempt(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId) -> Progress {
-        let Some(execution) = self.executions.get(&id) else {
+        let Some(execution) = expected(self.executions.get(&id)) else {
             return Progress::Waiting;
         };
         let mut command = Command {

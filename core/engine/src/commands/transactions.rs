@@ -20,6 +20,7 @@ use super::{CommandContext, Commands, ConnectionChange, TRANSACTION_CLEANUP_CALL
 use crate::api::{ConnId, Disposition, ErrorKind, ExecutionId, Outcome, TransactionBinding};
 use crate::engine::{describe_rejection, is_busy};
 use crate::exchange::PendingRequest;
+use crate::invariant::expected;
 use crate::reference::uuid_v7;
 use crate::servers::{Backoff, RETRY_BACKOFF};
 use crate::statement::{is_one_statement, route, Route, TransactionEffect};
@@ -675,7 +676,7 @@ impl Commands {
         id: ExecutionId,
         outcome: &CommandOutcome,
     ) -> Result<(), Violation> {
-        let Some(execution) = self.executions.get(&id) else {
+        let Some(execution) = expected(self.executions.get(&id)) else {
             return Ok(());
         };
         if outcome.origin != OutcomeOrigin::Executed

@@ -3,8 +3,9 @@
 //! A server assigns batches by credit and starts their ACK timeouts whether or not they are read,
 //! so reading ahead up to the credit reserves nothing more.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use nervix_wire::types::{
     ClientRequest, ReadEmitterBatchRequest, ReadEmitterDisposition, ReplyBody,
@@ -13,11 +14,12 @@ use nervix_wire::Violation;
 
 use super::state::{reopen_error, AttachState, AttachmentId, Endpoint, Side};
 use super::Endpoints;
-use crate::api::{CallId, CallResult, Delivery, EndpointId, Error, ErrorKind};
+use crate::api::{Arrival, CallId, CallResult, Delivery, EndpointId, Error, ErrorKind};
 use crate::context::Context;
 use crate::contract::Contract;
 use crate::engine::{describe_rejection, is_busy};
 use crate::exchange::PendingRequest;
+use crate::invariant::{deduct, expected};
 use crate::servers::{Backoff, RETRY_BACKOFF};
 use crate::time::{Instant, Wakeup};
 
@@ -29,12 +31,19 @@ const MAX_READS: usize = 56;
 /// [`MAX_READS`] is kept for the 32 consumers that a session may come to have.
 const MAX_EXTRA_READS: usize = 24;
 
+/// A read that takes longer than this found no backlog, so reading ahead would only hold slots.
+const IDLE_READ: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
 pub(super) struct Consumer {
     /// The host has asked this attachment for a delivery, so reads are sent ahead of its calls.
     started: bool,
-    /// The reads in flight on the attachment.
-    reads: usize,
+    /// When each read in flight on the attachment was sent. The server answers them in order.
+    reads: VecDeque<Instant>,
+    /// How many reads may be in flight beside the first. Each prompt delivery adds one.
+    read_ahead: usize,
+    /// The number of deliveries that have arrived.
+    arrivals: u64,
     /// The earliest time to send a read, after the server was busy.
     due: Instant,
     backoff: Backoff,
@@ -42,7 +51,7 @@ pub(super) struct Consumer {
     ready_bytes: usize,
     /// The buffer has overflowed since the host last took a delivery, so no read is sent.
     overflowed: bool,
-    pub(super) waiting: VecDeque<CallId>,
+    pub(super) waiting: BTreeSet<CallId>,
     /// An interruption that has yet to be reported to a caller.
     interrupted: Option<String>,
 }
@@ -54,15 +63,14 @@ impl Consumer {
 
     /// Removes a waiting call and returns its error message. The reads stay in flight (EC-2).
     pub(super) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
-        let index = self.waiting.iter().position(|other| *other == call)?;
-        self.waiting.remove(index);
+        self.waiting.take(&call)?;
         Some(format!("{reason}: no delivery was taken"))
     }
 
     /// Drops the buffered deliveries and removes all waiting calls.
     pub(super) fn refuse(&mut self) -> Vec<CallId> {
         self.forget_attachment();
-        std::mem::take(&mut self.waiting).into()
+        std::mem::take(&mut self.waiting).into_iter().collect()
     }
 
     /// Reports the end of the attachment once, to the oldest waiting call or else the next one.
@@ -73,7 +81,11 @@ impl Consumer {
             "the consumer's attachment ended ({reason}): earlier deliveries cannot be settled and \
              will be redelivered; continue reading"
         );
-        match self.waiting.pop_front() {
+        self.report_interruption(cx, message);
+    }
+
+    fn report_interruption(&mut self, cx: &mut Context, message: String) {
+        match self.waiting.pop_first() {
             None => self.interrupted = Some(message),
             Some(call) => cx.finish(call, Err(Error::new(ErrorKind::Interrupted, message))),
         }
@@ -81,7 +93,8 @@ impl Consumer {
 
     fn forget_attachment(&mut self) {
         self.started = false;
-        self.reads = 0;
+        self.reads.clear();
+        self.read_ahead = 0;
         self.discard_ready();
     }
 
@@ -94,8 +107,9 @@ impl Consumer {
     /// Gives buffered deliveries to waiting calls, both in order.
     fn serve_calls(&mut self, cx: &mut Context) {
         let count = self.waiting.len().min(self.ready.len());
-        for (call, delivery) in self.waiting.drain(..count).zip(self.ready.drain(..count)) {
-            self.ready_bytes = self.ready_bytes.saturating_sub(delivery.batch.len());
+        let calls = std::iter::from_fn(|| self.waiting.pop_first());
+        for (delivery, call) in self.ready.drain(..count).zip(calls) {
+            deduct(&mut self.ready_bytes, delivery.batch.len());
             self.overflowed = false;
             cx.finish(call, Ok(CallResult::Delivery(delivery)));
         }
@@ -110,7 +124,7 @@ impl Consumer {
                 .ready
                 .pop_front()
                 .map_or(0, |oldest| oldest.batch.len());
-            self.ready_bytes = self.ready_bytes.saturating_sub(expired);
+            deduct(&mut self.ready_bytes, expired);
             if !std::mem::replace(&mut self.overflowed, true) {
                 cx.log.warn(format!(
                     "consumer {}.{}: unread batches exceeded the emitter's ACK TIMEOUT and are \
@@ -121,22 +135,24 @@ impl Consumer {
         }
     }
 
-    /// Returns whether the credit has room for the reply to another read. The server's own count
-    /// does not bound the buffer, because an expired attempt frees its credit.
-    fn has_room(&self, contract: &Contract, unconfirmed_acks: usize) -> bool {
-        let batches = usize::try_from(contract.batches)
-            .unwrap_or(usize::MAX)
-            .max(1);
-        self.reads + self.ready.len() < batches && !self.overflowed && unconfirmed_acks <= batches
+    /// Returns whether another read is useful, and the credit has room for its reply. The server's
+    /// own count does not bound the buffer, because an expired attempt frees its credit.
+    pub(super) fn wants_read(&self, contract: &Contract) -> bool {
+        (self.started || !self.waiting.is_empty())
+            && self.reads.len() <= self.read_ahead
+            && self.reads.len() + self.ready.len() < credit(contract)
+            && !self.overflowed
     }
+}
+
+fn credit(contract: &Contract) -> usize {
+    usize::try_from(contract.batches).map_or(usize::MAX, |batches| batches.max(1))
 }
 
 /// Divides a session's request slots between the reads of its consumers.
 struct ReadSlots {
     free: usize,
     free_extra: usize,
-    /// The most extra reads of one consumer.
-    share: usize,
 }
 
 impl ReadSlots {
@@ -144,32 +160,30 @@ impl ReadSlots {
         let mut reads = 0;
         let mut extra_reads = 0;
         let mut consumers = 0;
-        let mut sharers = 0;
         for endpoint in endpoints {
             if let (Side::Consumer(consumer), AttachState::Attached(_)) =
                 (&endpoint.side, endpoint.attach_state)
             {
-                reads += consumer.reads;
-                extra_reads += consumer.reads.saturating_sub(1);
+                reads += consumer.reads.len();
+                extra_reads += consumer.reads.len().saturating_sub(1);
                 consumers += 1;
-                sharers += usize::from(endpoint.contract.batches > 1);
             }
         }
         let extra = MAX_EXTRA_READS.min(MAX_READS.saturating_sub(consumers));
         Self {
             free: MAX_READS.saturating_sub(reads),
             free_extra: extra.saturating_sub(extra_reads),
-            share: extra.div_ceil(sharers.max(1)),
         }
     }
 
-    /// Takes a slot for the consumer's next read, if it may have one.
+    /// Takes a slot for the consumer's next read, if it may have one. It gets at most two thirds of
+    /// the extra slots that the others leave, so that some remain if its batches stop coming.
     fn take(&mut self, consumer: &Consumer) -> bool {
-        if consumer.reads == 0 {
+        if consumer.reads.is_empty() {
             if self.free == 0 && consumer.waiting.is_empty() {
                 return false;
             }
-        } else if self.free_extra == 0 || consumer.reads > self.share {
+        } else if consumer.reads.len() > 2 * self.free_extra {
             return false;
         } else {
             self.free_extra -= 1;
@@ -198,7 +212,7 @@ impl Endpoints {
                         }
                         (None, _) => {
                             consumer.started = true;
-                            consumer.waiting.push_back(call);
+                            consumer.waiting.insert(call);
                             consumer.serve_calls(cx);
                             return;
                         }
@@ -209,6 +223,56 @@ impl Endpoints {
         cx.finish(call, Err(error));
     }
 
+    /// Returns a delivery to its place in the buffer, unless its attachment has ended (EC-6).
+    pub(crate) fn unread(&mut self, cx: &mut Context, mut delivery: Delivery) {
+        let attachment = AttachmentId {
+            conn: delivery.conn,
+            id: delivery.consumer_id,
+        };
+        let Some((consumer, _)) = self.attached_consumer(delivery.consumer, attachment) else {
+            return;
+        };
+        delivery.arrival.is_counted = true;
+        let order = |delivery: &Delivery| delivery.arrival.sequence;
+        if let Err(index) = consumer
+            .ready
+            .binary_search_by_key(&order(&delivery), order)
+        {
+            consumer.ready_bytes = consumer.ready_bytes.saturating_add(delivery.batch.len());
+            consumer.ready.insert(index, delivery);
+            consumer.serve_calls(cx);
+        }
+    }
+
+    /// Reports an interruption again, because the call that received it was cancelled.
+    pub(crate) fn unread_interruption(
+        &mut self,
+        cx: &mut Context,
+        id: EndpointId,
+        message: String,
+    ) {
+        let side = self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side);
+        if let Some(Side::Consumer(consumer)) = side {
+            consumer.report_interruption(cx, message);
+        }
+    }
+
+    fn attached_consumer(
+        &mut self,
+        id: EndpointId,
+        attachment: AttachmentId,
+    ) -> Option<(&mut Consumer, &Contract)> {
+        let endpoint = self.by_id.get_mut(&id)?;
+        match &mut endpoint.side {
+            Side::Consumer(consumer)
+                if endpoint.attach_state == AttachState::Attached(attachment) =>
+            {
+                Some((consumer, &endpoint.contract))
+            }
+            _ => None,
+        }
+    }
+
     pub(super) fn on_read_reply(
         &mut self,
         cx: &mut Context,
@@ -217,22 +281,18 @@ impl Endpoints {
         body: ReplyBody,
     ) -> Result<(), Violation> {
         // A delivery on any other attachment, or on one that is closing, is revoked (EC-6).
-        let Some(Endpoint {
-            side: Side::Consumer(consumer),
-            contract,
-            ..
-        }) = self
-            .by_id
-            .get_mut(&id)
-            .filter(|endpoint| endpoint.attach_state == AttachState::Attached(attachment))
-        else {
+        let Some((consumer, contract)) = self.attached_consumer(id, attachment) else {
             return Ok(());
         };
-        consumer.reads = consumer.reads.saturating_sub(1);
+        let sent_at = expected(consumer.reads.pop_front()).unwrap_or(cx.now);
         match body {
             ReplyBody::ReadEmitterBatchOutcome(outcome) => match outcome.disposition {
                 ReadEmitterDisposition::EmitterBatchReceived(batch) => {
                     consumer.backoff.reset();
+                    consumer.read_ahead = match cx.now.since(sent_at) <= IDLE_READ {
+                        true => MAX_EXTRA_READS.min(consumer.read_ahead + 1),
+                        false => 0,
+                    };
                     consumer.ready_bytes = consumer.ready_bytes.saturating_add(batch.batch.len());
                     consumer.ready.push_back(Delivery {
                         consumer: id,
@@ -245,6 +305,7 @@ impl Endpoints {
                         batch: batch.batch,
                         members: batch.members,
                         execution_now: batch.execution_now_unix_nanos,
+                        arrival: Arrival::next(&mut consumer.arrivals),
                     });
                     consumer.serve_calls(cx);
                     consumer.discard_expired(cx, contract);
@@ -276,39 +337,38 @@ impl Endpoints {
     /// Drops what an ended attachment has read ahead, since it cannot be settled (EC-6). The next
     /// read reports the end.
     pub(super) fn discard_revoked(&mut self, id: EndpointId, attachment: AttachmentId) {
-        let Some(endpoint) = self.by_id.get_mut(&id) else {
-            return;
-        };
-        if let Side::Consumer(consumer) = &mut endpoint.side {
-            if endpoint.attach_state == AttachState::Attached(attachment) {
-                consumer.discard_ready();
-            }
+        if let Some((consumer, _)) = self.attached_consumer(id, attachment) {
+            consumer.discard_ready();
         }
     }
 
     /// Keeps each consumer's reads in flight, up to its credit (EC-2).
     pub(super) fn send_reads(&mut self, cx: &mut Context) {
-        let mut slots = ReadSlots::new(self.by_id.values());
-        for (id, endpoint) in &mut self.by_id {
-            let (Side::Consumer(consumer), AttachState::Attached(attachment)) =
-                (&mut endpoint.side, endpoint.attach_state)
+        let mut slots = None;
+        for id in self.by_id.active_ids() {
+            let Some(attachment) = self.by_id.get(&id).and_then(Endpoint::next_read) else {
+                continue;
+            };
+            let slots = slots.get_or_insert_with(|| ReadSlots::new(self.by_id.values()));
+            let unconfirmed_acks = self.settlements.unconfirmed(id);
+            let Some((consumer, contract)) = expected(self.attached_consumer(id, attachment))
             else {
                 continue;
             };
-            consumer.started |= !consumer.waiting.is_empty();
-            while consumer.started
+            consumer.started = true;
+            while consumer.wants_read(contract)
                 && consumer.due <= cx.now
-                && consumer.has_room(&endpoint.contract, self.settlements.unconfirmed(*id))
+                && unconfirmed_acks <= credit(contract)
                 && slots.take(consumer)
             {
-                let pending = PendingRequest::Read(*id, attachment.id);
+                let pending = PendingRequest::Read(id, attachment.id);
                 let request = ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
                     consumer: attachment.id,
                 });
                 if cx.send(attachment.conn, pending, request).is_err() {
                     break;
                 }
-                consumer.reads += 1;
+                consumer.reads.push_back(cx.now);
             }
         }
     }

@@ -23,6 +23,7 @@ use crate::context::Context;
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::engine::{describe_rejection, is_busy, is_too_large, MIN_STABLE};
 use crate::exchange::{PendingRequest, SendError};
+use crate::invariant::expected;
 use crate::servers::{Backoff, BACKGROUND_BACKOFF, RETRY_BACKOFF};
 use crate::time::Instant;
 
@@ -508,7 +509,7 @@ impl Endpoints {
         reason: &str,
         session_lost: bool,
     ) {
-        let Some(endpoint) = self.by_id.get_mut(&id) else {
+        let Some(endpoint) = expected(self.by_id.get_mut(&id)) else {
             return;
         };
         let short_lived = cx.now.since(endpoint.attached_at) < MIN_STABLE;
@@ -645,24 +646,23 @@ impl Endpoints {
     // ---- progress
 
     pub(crate) fn expire(&mut self, cx: &mut Context, unanswered: &str) {
-        let expired: Vec<CallId> = self
-            .opens
-            .iter()
-            .filter(|(_, open)| open.deadline <= cx.now)
-            .map(|(call, _)| *call)
-            .collect();
-        for call in expired {
-            if let Some(open) = self.opens.remove(&call) {
-                if let Some(conn) = open.in_flight {
-                    cx.cancel_request(conn, PendingRequest::Open(call, open.role));
-                }
-                let message = format!("nothing was opened: {unanswered}");
-                cx.finish(call, Err(Error::new(ErrorKind::Transport, message)));
+        while let Some(oldest) = self.opens.first_entry() {
+            if oldest.get().deadline > cx.now {
+                break;
             }
+            let (call, open) = oldest.remove_entry();
+            if let Some(conn) = open.in_flight {
+                cx.cancel_request(conn, PendingRequest::Open(call, open.role));
+            }
+            let message = format!("nothing was opened: {unanswered}");
+            cx.finish(call, Err(Error::new(ErrorKind::Transport, message)));
         }
         self.settlements.expire(cx);
         let mut expired = Vec::new();
-        for endpoint in self.by_id.values_mut() {
+        for id in self.by_id.active_ids() {
+            let Some(endpoint) = expected(self.by_id.get_mut(&id)) else {
+                continue;
+            };
             match (&mut endpoint.side, endpoint.attach_state) {
                 (
                     Side::Producer(producer),
@@ -687,33 +687,20 @@ impl Endpoints {
     pub(crate) fn send_opens(&mut self, cx: &mut Context, conn: ConnId) -> bool {
         let restorable: Vec<EndpointId> = self
             .by_id
-            .iter()
+            .active()
             .filter(|(_, endpoint)| endpoint.restoration_due().is_some_and(|due| due <= cx.now))
-            .map(|(id, _)| *id)
+            .map(|(id, _)| id)
             .collect();
         for id in restorable {
             if !self.send_restoration(cx, conn, id) {
                 return false;
             }
         }
-        let ready: Vec<CallId> = self
-            .opens
-            .iter()
-            .filter(|(_, open)| open.in_flight.is_none() && open.due <= cx.now)
-            .map(|(call, _)| *call)
-            .collect();
-        for call in ready {
-            let Some(open) = self.opens.get(&call) else {
-                continue;
-            };
+        while let Some((&call, open)) = self.opens.iter_mut().find(|(_, o)| o.is_due(cx.now)) {
             let role = open.role;
             let pending = PendingRequest::Open(call, role);
             match send_open(cx, conn, pending, role, &open.request) {
-                Ok(()) => {
-                    if let Some(open) = self.opens.get_mut(&call) {
-                        open.in_flight = Some(conn);
-                    }
-                }
+                Ok(()) => open.in_flight = Some(conn),
                 Err(SendError::Full) => return false,
                 Err(SendError::Refused(refusal)) => {
                     self.opens.remove(&call);
@@ -727,7 +714,7 @@ impl Endpoints {
 
     /// Sends the open that restores or reopens an endpoint. Returns false if the exchange is full.
     fn send_restoration(&mut self, cx: &mut Context, conn: ConnId, id: EndpointId) -> bool {
-        let Some(endpoint) = self.by_id.get_mut(&id) else {
+        let Some(endpoint) = expected(self.by_id.get_mut(&id)) else {
             return true;
         };
         let role = endpoint.role();
@@ -753,7 +740,7 @@ impl Endpoints {
         self.send_releases(cx);
         self.update_writers(cx);
         // Producers take turns at a full window.
-        let mut ids: Vec<EndpointId> = self.by_id.keys().copied().collect();
+        let mut ids = self.by_id.active_ids();
         let served = ids.partition_point(|id| Some(*id) <= self.last_sender);
         ids.rotate_left(served);
         for id in ids {
@@ -765,6 +752,7 @@ impl Endpoints {
         self.ledgers.warn(cx);
         self.send_settlements(cx);
         self.send_reads(cx);
+        self.by_id.deactivate_idle();
     }
 
     fn send_close(&mut self, cx: &mut Context, id: EndpointId) {

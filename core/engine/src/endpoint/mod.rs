@@ -13,11 +13,13 @@ mod producers;
 mod reopening;
 mod settlements;
 mod state;
+mod table;
 mod writers;
 
 use settlements::Settlements;
 pub(crate) use state::AttachmentId;
-use state::{AttachState, Endpoint, PendingOpen, Side};
+use state::{AttachState, PendingOpen, Side};
+use table::EndpointTable;
 use writers::Writers;
 
 /// A session's endpoints and their pending calls.
@@ -26,7 +28,8 @@ pub(crate) struct Endpoints {
     next: u64,
     /// The producer that sent a batch most recently. It is the last to send again.
     last_sender: Option<EndpointId>,
-    by_id: BTreeMap<EndpointId, Endpoint>,
+    by_id: EndpointTable,
+    /// All have the same timeout, so the first one expires first.
     opens: BTreeMap<CallId, PendingOpen>,
     settlements: Settlements,
     /// Orphaned attachments to close, each with its earliest send time.
@@ -49,11 +52,12 @@ impl Endpoints {
 
     /// Returns whether a call is waiting for an endpoint to be opened or restored.
     pub(crate) fn has_waiting_call(&self) -> bool {
-        !self.opens.is_empty() || self.by_id.values().any(Endpoint::has_waiter)
+        let mut active = self.by_id.active();
+        !self.opens.is_empty() || active.any(|(_, endpoint)| endpoint.has_waiter())
     }
 
     pub(crate) fn any_interrupted(&self) -> bool {
-        self.by_id.values().any(|endpoint| {
+        self.by_id.active().any(|(_, endpoint)| {
             endpoint.reopening.is_some()
                 || matches!(endpoint.attach_state, AttachState::Interrupted { .. })
         })
@@ -72,6 +76,9 @@ impl Endpoints {
         self.writers.timers(wakeup);
         for open in self.opens.values() {
             wakeup.at(open.deadline);
+            if open.is_due(wakeup.now()) {
+                break; // It waits for room on an exchange, and the rest wait behind it.
+            }
             if open.in_flight.is_none() {
                 wakeup.at(open.due);
             }
@@ -80,7 +87,7 @@ impl Endpoints {
         for (_, _, due) in &self.releases {
             wakeup.at(*due);
         }
-        for endpoint in self.by_id.values() {
+        for (_, endpoint) in self.by_id.active() {
             match endpoint.attach_state {
                 AttachState::Interrupted { due } if online => wakeup.at(due),
                 AttachState::Closing {

@@ -14,6 +14,7 @@ use crate::api::{CallId, CallResult, EndpointId, Error, ErrorKind};
 use crate::context::Context;
 use crate::contract::{OpenRefusal, ReopenReason};
 use crate::engine::{is_busy, is_too_large};
+use crate::invariant::expected;
 use crate::servers::{Backoff, RETRY_BACKOFF};
 use crate::time::Instant;
 
@@ -75,10 +76,10 @@ impl Endpoints {
         id: EndpointId,
         reply: OpenReply,
     ) -> Result<(), Violation> {
-        let Some(endpoint) = self.by_id.get_mut(&id) else {
+        let Some(endpoint) = expected(self.by_id.get_mut(&id)) else {
             return Ok(());
         };
-        let Some(reopening) = &mut endpoint.reopening else {
+        let Some(reopening) = expected(endpoint.reopening.as_mut()) else {
             return Ok(());
         };
         let name = format!("{}.{}", endpoint.request.domain, endpoint.request.endpoint);

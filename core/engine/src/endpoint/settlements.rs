@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::contract::Contract;
 use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
+use crate::invariant::expected;
 use crate::servers::{Backoff, RETRY_BACKOFF};
 use crate::time::{Instant, Wakeup};
 
@@ -205,7 +206,7 @@ impl Settlements {
         if let Some(warning) = settlement.warning(result) {
             cx.log.warn(warning);
         }
-        if let Some(ids) = self.background.get_mut(&settlement.consumer) {
+        if let Some(ids) = expected(self.background.get_mut(&settlement.consumer)) {
             ids.remove(&id);
             if ids.is_empty() {
                 self.background.remove(&settlement.consumer);
@@ -337,7 +338,7 @@ impl Endpoints {
         while let Some(&key) = settlements.unsent.range((visited, due)).next() {
             visited = Bound::Excluded(key);
             let (_, id) = key;
-            let Some(settlement) = settlements.by_id.get_mut(&id) else {
+            let Some(settlement) = expected(settlements.by_id.get_mut(&id)) else {
                 continue;
             };
             let attachment = settlement.attachment;

@@ -78,6 +78,12 @@ pub(super) struct PendingOpen {
     pub(super) in_flight: Option<ConnId>,
 }
 
+impl PendingOpen {
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.in_flight.is_none() && self.due <= now
+    }
+}
+
 impl Endpoint {
     pub(super) fn new(
         role: Role,
@@ -137,6 +143,30 @@ impl Endpoint {
         let reopening = self.reopening.as_ref();
         reopening.is_some_and(|reopening| !reopening.calls.is_empty())
             || (waiting && matches!(self.attach_state, AttachState::Interrupted { .. }))
+    }
+
+    /// Returns the attachment on which a consumer wants to send another read.
+    pub(super) fn next_read(&self) -> Option<AttachmentId> {
+        match (&self.side, self.attach_state) {
+            (Side::Consumer(consumer), AttachState::Attached(attachment)) => {
+                consumer.wants_read(&self.contract).then_some(attachment)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether it has no timer and nothing to send, so that events need not visit it.
+    pub(super) fn is_idle(&self) -> bool {
+        let is_settled = match self.attach_state {
+            AttachState::Attached(_) => true,
+            AttachState::ReopenRequired(..) | AttachState::Closed => !self.freed,
+            _ => false,
+        };
+        let has_work = match &self.side {
+            Side::Producer(producer) => !producer.is_idle(),
+            Side::Consumer(_) => self.next_read().is_some(),
+        };
+        is_settled && !has_work && self.reopening.is_none()
     }
 
     pub(super) fn state(&self) -> EndpointState {
@@ -261,6 +291,11 @@ impl Producer {
             writers: BTreeSet::new(),
             rejoins: BTreeSet::new(),
         }
+    }
+
+    /// Returns whether no batch waits for credit, to be sent or for its reply.
+    fn is_idle(&self) -> bool {
+        self.waiters.is_empty() && self.queued.is_empty() && self.sent.is_empty()
     }
 
     /// Reports the first timer of each ordered queue. `drive` removes those that expire.

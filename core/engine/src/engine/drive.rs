@@ -8,9 +8,10 @@ use nervix_wire::types::{
 };
 
 use super::Engine;
-use crate::api::{CallId, Cause, ConnId, Error, ErrorKind, Now, SubscriptionId};
+use crate::api::{Cause, ConnId, Error, ErrorKind, Now, SubscriptionId};
 use crate::commands::{Commands, Progress};
 use crate::exchange::{Exchange, PendingRequest, SendError};
+use crate::invariant::expected;
 use crate::restoration::RestorationCause;
 use crate::subscriptions::SubscriptionState;
 
@@ -32,6 +33,11 @@ impl Engine {
         }
         self.drive_retired(now);
         self.start_attempts(now);
+        debug_assert_eq!(
+            self.exchanges.len(),
+            self.retired.len() + usize::from(self.current.is_some()),
+            "each exchange is either current or retired"
+        );
     }
 
     fn send_requests(&mut self, now: Now) {
@@ -70,29 +76,25 @@ impl Engine {
             self.on_exchange_lost(now, conn, cause, true);
         }
         self.with_commands(now, Commands::expire);
-        let expired: Vec<CallId> = self
-            .lookups
-            .iter()
-            .filter(|(_, lookup)| lookup.deadline <= now.mono)
-            .map(|(call, _)| *call)
-            .collect();
-        for call in expired {
-            if let Some(lookup) = self.lookups.remove(&call) {
-                let outage = self.outage.clone();
-                let cause = outage
-                    .map(|error| (error.kind, error.message))
-                    .or(lookup.cause);
-                let (kind, text) = cause.unwrap_or((
-                    ErrorKind::Connect,
-                    "no reply arrived within the retry timeout".to_owned(),
-                ));
-                self.finish(
-                    call,
-                    Err(Error::new(kind, format!("no reply arrived: {text}"))),
-                );
-                if let Some(conn) = lookup.in_flight {
-                    self.cancel_request(now, conn, PendingRequest::Lookup(call));
-                }
+        while let Some(oldest) = self.lookups.first_entry() {
+            if oldest.get().deadline > now.mono {
+                break;
+            }
+            let (call, lookup) = oldest.remove_entry();
+            let outage = self.outage.clone();
+            let cause = outage
+                .map(|error| (error.kind, error.message))
+                .or(lookup.cause);
+            let (kind, text) = cause.unwrap_or((
+                ErrorKind::Connect,
+                "no reply arrived within the retry timeout".to_owned(),
+            ));
+            self.finish(
+                call,
+                Err(Error::new(kind, format!("no reply arrived: {text}"))),
+            );
+            if let Some(conn) = lookup.in_flight {
+                self.cancel_request(now, conn, PendingRequest::Lookup(call));
             }
         }
         self.expire_endpoint_calls(now);
@@ -100,7 +102,7 @@ impl Engine {
 
     /// Treats unanswered restorations as refused, so they are retried with backoff (S-7, K-5).
     pub(super) fn expire_restorations(&mut self, now: Now, conn: ConnId) {
-        let Some(exchange) = self.exchanges.get(&conn) else {
+        let Some(exchange) = expected(self.exchanges.get(&conn)) else {
             return;
         };
         for pending in exchange.in_flight().collect::<Vec<_>>() {
@@ -226,16 +228,7 @@ impl Engine {
 
     pub(super) fn send_lookups(&mut self, now: Now) {
         let Some(conn) = self.current else { return };
-        let ready: Vec<CallId> = self
-            .lookups
-            .iter()
-            .filter(|(_, lookup)| lookup.in_flight.is_none() && lookup.due <= now.mono)
-            .map(|(call, _)| *call)
-            .collect();
-        for call in ready {
-            let Some(lookup) = self.lookups.get(&call) else {
-                continue;
-            };
+        while let Some((&call, lookup)) = self.lookups.iter().find(|(_, l)| l.is_due(now.mono)) {
             let request = lookup.request.clone();
             match self.send(now, conn, PendingRequest::Lookup(call), request) {
                 Ok(()) => {

@@ -63,6 +63,13 @@ impl Engine {
         self.drive(now);
     }
 
+    /// Like [`Engine::unread`], for the error that reports a consumer's interruption.
+    pub fn unread_interruption(&mut self, now: Now, consumer: EndpointId, error: Error) {
+        let (endpoints, cx) = &mut self.endpoints(now);
+        endpoints.unread_interruption(cx, consumer, error.message);
+        self.drive(now);
+    }
+
     pub(super) fn open_endpoint(
         &mut self,
         now: Now,

@@ -8,6 +8,7 @@ use nervix_wire::{Dialect, Violation};
 use super::Engine;
 use crate::api::{truncate_message, Cause, ConnId, EventKind, Now};
 use crate::endpoint::AttachmentId;
+use crate::invariant::expected;
 
 impl Engine {
     pub(super) fn on_frame(
@@ -116,7 +117,7 @@ impl Engine {
                 let Some(id) = self.subscriptions.by_handle(&rows.subscription) else {
                     return Ok(());
                 };
-                let Some(sub) = self.subscriptions.get(id) else {
+                let Some(sub) = expected(self.subscriptions.get(id)) else {
                     return Ok(());
                 };
                 if !sub.accepts_events() {

@@ -1,23 +1,18 @@
 //! Calls that wait for events or for a domain time (B-7, B-9, B-11). Events of a subscription or
 //! clock with a dedicated reader bypass the session-wide readers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Engine;
 use crate::api::{CallId, CallResult, ClockId, Error, ErrorKind, Event, Next, Now, SubscriptionId};
+use crate::invariant::expected;
 use crate::projection::DomainClock;
-use crate::time::{Instant, Wakeup};
+use crate::time::Wakeup;
 
-/// Sleeps recheck the time at this interval, because the system clock can jump.
+/// The earliest sleep rechecks the time at this interval, because the system clock can jump.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A call waiting for an event or a domain time.
-#[derive(Debug)]
-struct Reader {
-    call: CallId,
-    target: WaitTarget,
-}
 
 #[derive(Debug)]
 pub(super) enum WaitTarget {
@@ -30,6 +25,26 @@ pub(super) enum WaitTarget {
     Time(Sleep),
 }
 
+/// What must change before a waiting call can complete.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Events,
+    Subscription(SubscriptionId),
+    ClockEvents(Option<ClockId>),
+    ClockState(Arc<str>),
+}
+
+impl WaitTarget {
+    fn topic(&self) -> Topic {
+        match self {
+            Self::Event => Topic::Events,
+            Self::Position(id, _) => Topic::Subscription(*id),
+            Self::ClockEvent(id) => Topic::ClockEvents(*id),
+            Self::Time(sleep) => Topic::ClockState(Arc::clone(&sleep.clock.domain)),
+        }
+    }
+}
+
 /// A sleep until a domain time.
 #[derive(Debug)]
 pub(super) struct Sleep {
@@ -38,8 +53,8 @@ pub(super) struct Sleep {
     /// The clock has been available during this sleep. Until then, wait for a lost clock to be
     /// restored.
     clock_was_available: bool,
-    /// When to recheck the time.
-    due: Option<Instant>,
+    /// When it ends, in nanoseconds since the Unix epoch. Unknown while the clock is lost.
+    due: Option<i128>,
 }
 
 impl Sleep {
@@ -53,60 +68,55 @@ impl Sleep {
     }
 }
 
-/// The waiting calls.
+/// The waiting calls, indexed so that an event visits only those that it may complete.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// Checked after every event, oldest first.
-    polled: VecDeque<Reader>,
-    /// Dedicated readers, which are checked only when their subscription changes.
-    parked: BTreeMap<(SubscriptionId, CallId), Reader>,
-    parked_calls: BTreeMap<CallId, SubscriptionId>,
+    by_call: BTreeMap<CallId, WaitTarget>,
+    by_topic: BTreeSet<(Topic, CallId)>,
+    by_due: BTreeSet<(i128, CallId)>,
+    /// Those that have not been checked yet.
+    new: BTreeSet<CallId>,
 }
 
 impl Readers {
     pub(super) fn is_empty(&self) -> bool {
-        self.polled.is_empty() && self.parked.is_empty()
+        self.by_call.is_empty()
     }
 
-    pub(super) fn timers(&self, wakeup: &mut Wakeup) {
-        for reader in &self.polled {
-            if let WaitTarget::Time(Sleep { due: Some(due), .. }) = reader.target {
-                wakeup.at(due);
-            }
+    pub(super) fn timers(&self, now: Now, wakeup: &mut Wakeup) {
+        if let Some((due, _)) = self.by_due.first() {
+            let wait = u64::try_from(due - unix_nanos(now)).unwrap_or(u64::MAX);
+            wakeup.at(now.mono + Duration::from_nanos(wait).min(CLOCK_POLL_INTERVAL));
         }
     }
 
     pub(super) fn take_calls(&mut self) -> impl Iterator<Item = CallId> {
-        let readers = std::mem::take(self);
-        let polled = readers.polled.into_iter().map(|reader| reader.call);
-        polled.chain(readers.parked_calls.into_keys())
+        std::mem::take(self).by_call.into_keys()
     }
 
-    /// Keeps a reader that is not ready yet.
-    fn keep(&mut self, reader: Reader) {
-        match reader.target {
-            WaitTarget::Position(id, _) => {
-                self.parked_calls.insert(reader.call, id);
-                self.parked.insert((id, reader.call), reader);
-            }
-            _ => self.polled.push_back(reader),
-        }
+    /// Returns the calls that wait for a topic, oldest first.
+    fn calls(&self, topic: &Topic) -> impl Iterator<Item = CallId> + '_ {
+        let calls = (topic.clone(), CallId(0))..=(topic.clone(), CallId(u64::MAX));
+        self.by_topic.range(calls).map(|(_, call)| *call)
     }
 
-    fn unpark(&mut self, id: SubscriptionId) {
-        let calls = (id, CallId(0))..=(id, CallId(u64::MAX));
-        while let Some((&(_, call), _)) = self.parked.range(calls.clone()).next() {
-            self.parked_calls.remove(&call);
-            self.polled.extend(self.parked.remove(&(id, call)));
+    fn insert(&mut self, call: CallId, target: WaitTarget) {
+        if let WaitTarget::Time(Sleep { due: Some(due), .. }) = target {
+            self.by_due.insert((due, call));
         }
+        self.by_topic.insert((target.topic(), call));
+        self.by_call.insert(call, target);
     }
 
-    fn remove(&mut self, call: CallId) -> Option<Reader> {
-        if let Some(id) = self.parked_calls.remove(&call) {
-            return self.parked.remove(&(id, call));
+    fn remove(&mut self, call: CallId) -> Option<WaitTarget> {
+        let target = self.by_call.remove(&call)?;
+        if let WaitTarget::Time(Sleep { due: Some(due), .. }) = target {
+            self.by_due.remove(&(due, call));
         }
-        let index = self.polled.iter().position(|reader| reader.call == call)?;
-        self.polled.remove(index)
+        self.by_topic.remove(&(target.topic(), call));
+        self.new.remove(&call);
+        debug_assert_eq!(self.by_topic.len(), self.by_call.len());
+        Some(target)
     }
 }
 
@@ -167,17 +177,33 @@ impl Engine {
         self.drive(now);
     }
 
+    /// Takes back the delivery or event of a call whose caller never received it. The next call, or
+    /// one that is waiting, gets it instead. Other results are ignored.
+    pub fn unread(&mut self, now: Now, result: CallResult) {
+        match result {
+            CallResult::Event(event) => self.subscriptions.unread(event),
+            CallResult::ClockEvent(event) => self.clocks.unread(event),
+            CallResult::Delivery(delivery) => {
+                let (endpoints, cx) = &mut self.endpoints(now);
+                endpoints.unread(cx, delivery);
+            }
+            _ => return,
+        }
+        self.drive(now);
+    }
+
     pub(super) fn wait_for(&mut self, now: Now, call: CallId, target: WaitTarget) {
-        self.readers.polled.push_back(Reader { call, target });
+        self.readers.insert(call, target);
+        self.readers.new.insert(call);
         self.expedite_reconnect(now);
     }
 
     /// Stops a waiting reader. Returns whether it was found.
     pub(super) fn stop_reader(&mut self, call: CallId, kind: ErrorKind, reason: &str) -> bool {
-        let Some(reader) = self.readers.remove(call) else {
+        let Some(target) = self.readers.remove(call) else {
             return false;
         };
-        let problem = match reader.target {
+        let problem = match target {
             WaitTarget::Event | WaitTarget::Position(..) => "no event arrived",
             WaitTarget::ClockEvent(_) => "no clock event arrived",
             WaitTarget::Time(_) => "the domain time was not reached",
@@ -188,33 +214,66 @@ impl Engine {
 
     /// Completes the readers that are ready, in call order. Returns whether there were any.
     pub(super) fn deliver(&mut self) -> bool {
-        while let Some(id) = self.subscriptions.pop_changed() {
-            self.readers.unpark(id);
-        }
-        let mut has_delivered = false;
-        for mut reader in std::mem::take(&mut self.readers.polled) {
-            let result = match &mut reader.target {
-                WaitTarget::Event => self
-                    .subscriptions
-                    .take_oldest()
-                    .map(CallResult::Event)
-                    .map(Ok),
-                WaitTarget::Position(id, position) => {
-                    let arrival = self.subscriptions.arrival(*id, *position);
-                    to_call_result(arrival, |()| CallResult::Readable)
-                }
-                WaitTarget::ClockEvent(id) => {
-                    to_call_result(self.clocks.take(*id), CallResult::ClockEvent)
-                }
-                WaitTarget::Time(sleep) => self.poll_sleep(sleep),
-            };
-            has_delivered |= result.is_some();
-            match result {
-                Some(result) => self.finish(reader.call, result),
-                None => self.readers.keep(reader),
+        let mut has_delivered = self.serve_in_turn(&Topic::Events);
+        let changes = self.clocks.take_changes();
+        if !changes.events.is_empty() {
+            for id in changes.events.into_iter().map(Some).chain([None]) {
+                has_delivered |= self.serve_in_turn(&Topic::ClockEvents(id));
             }
         }
+        let mut calls = std::mem::take(&mut self.readers.new);
+        while let Some(id) = self.subscriptions.pop_changed() {
+            calls.extend(self.readers.calls(&Topic::Subscription(id)));
+        }
+        for domain in changes.states {
+            calls.extend(self.readers.calls(&Topic::ClockState(domain)));
+        }
+        let due = ..=(unix_nanos(self.driven_at), CallId(u64::MAX));
+        calls.extend(self.readers.by_due.range(due).map(|(_, call)| *call));
+        for call in calls {
+            has_delivered |= self.poll_reader(call);
+        }
         has_delivered
+    }
+
+    /// Serves the calls that take events from one queue, until it is empty.
+    fn serve_in_turn(&mut self, topic: &Topic) -> bool {
+        let mut has_delivered = false;
+        loop {
+            let oldest = self.readers.calls(topic).next();
+            if !oldest.is_some_and(|call| self.poll_reader(call)) {
+                return has_delivered;
+            }
+            has_delivered = true;
+        }
+    }
+
+    /// Completes a reader if it is ready. Returns whether it was.
+    fn poll_reader(&mut self, call: CallId) -> bool {
+        let Some(mut target) = expected(self.readers.remove(call)) else {
+            return false;
+        };
+        let result = match &mut target {
+            WaitTarget::Event => self
+                .subscriptions
+                .take_oldest()
+                .map(CallResult::Event)
+                .map(Ok),
+            WaitTarget::Position(id, position) => {
+                let arrival = self.subscriptions.arrival(*id, *position);
+                to_call_result(arrival, |()| CallResult::Readable)
+            }
+            WaitTarget::ClockEvent(id) => {
+                to_call_result(self.clocks.take(*id), CallResult::ClockEvent)
+            }
+            WaitTarget::Time(sleep) => self.poll_sleep(sleep),
+        };
+        let is_ready = result.is_some();
+        match result {
+            Some(result) => self.finish(call, result),
+            None => self.readers.insert(call, target),
+        }
+        is_ready
     }
 
     fn poll_sleep(&self, sleep: &mut Sleep) -> Option<Result<CallResult, Error>> {
@@ -231,18 +290,21 @@ impl Engine {
         if current.clock != sleep.clock.clock {
             return Some(Ok(CallResult::Slept(false)));
         }
-        let utc = i64::try_from(self.driven_at.unix_millis).unwrap_or(i64::MAX);
-        let utc = utc.saturating_mul(1_000_000);
+        let now = unix_nanos(self.driven_at);
+        let utc = i64::try_from(now).unwrap_or(i64::MAX);
         match sleep.clock.wall_duration_until(utc, sleep.center) {
             Ok(0) => Some(Ok(CallResult::Slept(true))),
             Ok(wait) => {
-                sleep.due =
-                    Some(self.driven_at.mono + Duration::from_nanos(wait).min(CLOCK_POLL_INTERVAL));
+                sleep.due = Some(now + i128::from(wait));
                 None
             }
             Err(error) => Some(Err(error.into())),
         }
     }
+}
+
+fn unix_nanos(now: Now) -> i128 {
+    i128::from(now.unix_millis) * 1_000_000
 }
 
 fn to_call_result<E>(

@@ -14,6 +14,7 @@ use super::{is_busy, Engine};
 use crate::api::{ConnId, ErrorKind, Now, Output};
 use crate::commands::Loss;
 use crate::exchange::{Leftover, PendingRequest, SendError};
+use crate::invariant::expected;
 use crate::servers::{Backoff, BACKGROUND_BACKOFF};
 use crate::time::{Instant, Wakeup};
 
@@ -34,7 +35,7 @@ pub(super) struct Leftovers {
 impl Engine {
     /// Moves the subscriptions and the transaction off a replaced exchange.
     pub(super) fn retire(&mut self, now: Now, conn: ConnId) {
-        let Some(exchange) = self.exchanges.get_mut(&conn) else {
+        let Some(exchange) = expected(self.exchanges.get_mut(&conn)) else {
             return;
         };
         let requests: Vec<PendingRequest> = exchange.limited_requests().cloned().collect();
@@ -101,7 +102,7 @@ impl Engine {
         if self.commands.waits_for_attach(None) || self.commands.forbids_restoring(conn) {
             return;
         }
-        let Some(mut leftovers) = self.retired.remove(&conn) else {
+        let Some(mut leftovers) = expected(self.retired.remove(&conn)) else {
             return;
         };
         leftovers.clocks.retain(|domain| {

@@ -966,7 +966,6 @@ fn reads_and_buffer_stay_within_credit() {
         // Attempts expire and are assigned again, so the server answers every read.
         let mut answered = 0;
         let mut reads = expect_reads(&mut harness, conn);
-        assert_eq!(reads.len(), credit as usize);
         while !reads.is_empty() {
             for read in reads {
                 answered += 1;
@@ -1023,19 +1022,64 @@ fn expired_attempts_do_not_exceed_byte_credit() {
     }
 }
 
+/// Answers a consumer's reads at once for some round trips. Returns those that are then in flight,
+/// and the call that waits.
+fn read_backlog(
+    harness: &mut Harness,
+    conn: ConnId,
+    consumer: EndpointId,
+    rounds: u64,
+) -> (Vec<u64>, CallId) {
+    let mut call = harness.call(Call::NextDelivery(consumer));
+    let mut reads = expect_reads(harness, conn);
+    for _ in 0..rounds {
+        for read in reads {
+            harness.reply(conn, read, delivery(read, read));
+            call = harness.call(Call::NextDelivery(consumer));
+        }
+        reads = expect_reads(harness, conn);
+    }
+    (reads, call)
+}
+
+// rule: EC-2, C-6
+#[test]
+fn idle_consumers_leave_read_ahead_to_others() {
+    for (idle, earlier_rounds, expected) in [(0, 0, 16), (10, 0, 16), (1, 8, 7)] {
+        let (mut harness, conn) = Harness::connected();
+        for _ in 0..idle {
+            let consumer = open_with_credit(&mut harness, conn, 1024);
+            read_backlog(&mut harness, conn, consumer, earlier_rounds);
+        }
+        let busy = open_with_credit(&mut harness, conn, 16);
+        assert_eq!(read_backlog(&mut harness, conn, busy, 4).0.len(), expected);
+    }
+}
+
+// rule: EC-2
+#[test]
+fn read_ahead_ends_with_the_backlog() {
+    let (mut harness, conn) = Harness::connected();
+    let consumer = open_with_credit(&mut harness, conn, 16);
+    let (reads, _) = read_backlog(&mut harness, conn, consumer, 4);
+    harness.advance(2 * SEC);
+    for read in reads {
+        harness.reply(conn, read, delivery(read, read));
+        harness.call(Call::NextDelivery(consumer));
+    }
+    assert_eq!(expect_reads(&mut harness, conn).len(), 1);
+}
+
 // rule: EC-2, C-6
 #[test]
 fn reads_leave_slots_for_other_requests() {
     let (mut harness, conn) = Harness::connected();
-    let mut first_reads = Vec::new();
-    for _ in 0..32 {
+    for _ in 0..31 {
         let consumer = open_with_credit(&mut harness, conn, 1024);
-        let call = harness.call(Call::NextDelivery(consumer));
-        first_reads.push((call, expect_reads(&mut harness, conn)[0]));
+        read_backlog(&mut harness, conn, consumer, 5);
     }
-    let (call, read) = first_reads[31];
-    harness.reply(conn, read, delivery(1, 1));
-    let delivery = harness.delivery(call);
+    let consumer = open_with_credit(&mut harness, conn, 1024);
+    let delivery = harness.deliver(conn, consumer, 1, 1);
     harness.settle(&delivery, Decision::Ack);
     harness.expect_settlement(conn);
     harness.execute("CREATE SCHEMA a (b I64);");
@@ -1048,8 +1092,7 @@ fn late_reads_do_not_reach_the_next_attachment() {
     let (mut harness, conn) = Harness::connected();
     let consumer = open_with_credit(&mut harness, conn, 3);
     harness.advance(2 * SEC);
-    let call = harness.call(Call::NextDelivery(consumer));
-    let old_reads = expect_reads(&mut harness, conn);
+    let (old_reads, call) = read_backlog(&mut harness, conn, consumer, 2);
     harness.reply(conn, old_reads[0], consumer_ended());
     harness.fails(call, ErrorKind::Interrupted);
     let (open_id, _) = harness.expect_open_emitter(conn);
@@ -1058,7 +1101,7 @@ fn late_reads_do_not_reach_the_next_attachment() {
     harness.reply(conn, old_reads[1], delivery(1, 1));
     harness.reply(conn, old_reads[2], consumer_ended());
     assert!(harness.is_waiting(call));
-    assert_eq!(expect_reads(&mut harness, conn).len(), 3);
+    assert_eq!(expect_reads(&mut harness, conn).len(), 1);
 }
 
 // rule: EC-6
@@ -1066,8 +1109,7 @@ fn late_reads_do_not_reach_the_next_attachment() {
 fn ended_settlement_discards_deliveries_read_ahead() {
     let (mut harness, conn) = Harness::connected();
     let consumer = open_with_credit(&mut harness, conn, 2);
-    let call = harness.call(Call::NextDelivery(consumer));
-    let reads = expect_reads(&mut harness, conn);
+    let (reads, call) = read_backlog(&mut harness, conn, consumer, 1);
     harness.reply(conn, reads[0], delivery(1, 1));
     harness.reply(conn, reads[1], delivery(2, 2));
     let reads = expect_reads(&mut harness, conn);

@@ -24,6 +24,7 @@ mod prepare_options;
 mod producers;
 mod recovery;
 mod requests;
+mod sharing;
 mod subscriptions;
 mod transactions;
 mod writers;

@@ -122,6 +122,7 @@ pub(crate) struct Owned(pub(crate) *mut Event);
 impl Owned {
     pub(crate) fn of(kind: EventKind) -> Self {
         Self(super::shared(Event {
+            arrival: Default::default(),
             name: Arc::from("flights"),
             generation: 3,
             kind,

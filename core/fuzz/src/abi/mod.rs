@@ -427,6 +427,7 @@ impl<'n> Harness<'n> {
             self.step("nx_producer_rejoin", &[]);
             self.step("nxx_delivery_start_ack", &[]);
             self.step("nxx_consumer_flush_acks", &[]);
+            self.step("nxx_consumer_unread", &[]);
             self.step("nxx_consumer_reopen", &[]);
             self.step("nxx_producer_reopen", &[]);
             self.step("nx_producer_submit", &[]);
@@ -438,6 +439,7 @@ impl<'n> Harness<'n> {
             self.step("nx_event_column_fixed", &in_column(2));
             self.step("nx_event_column_states", &in_column(3));
             self.step("nxx_event_batch", &[]);
+            self.step("nxx_session_unread", &[]);
             let first = || ("position", Override::Number(0));
             let one = || ("count", Override::Number(1));
             self.step("nxx_subscription_wait", &[first()]);
