@@ -75,6 +75,9 @@ class SubmissionOutcome:
         defect: The problem, if the refusal is INVALID_BATCH.
         failure: The reason for PROCESSING_FAILED.
         uncertainty: The reason for OUTCOME_UNKNOWN.
+        malformed: Whether the server ended the session over a malformed or oversized frame, which
+            may be this batch. Do not resend it, even if it is idempotent (Client manual, T-6).
+            Always False with another library.
     """
 
     result: SubmissionResult | int
@@ -83,6 +86,7 @@ class SubmissionOutcome:
     defect: BatchDefect | int | None = None
     failure: ProcessingFailure | int | None = None
     uncertainty: SubmissionUncertainty | int | None = None
+    malformed: bool = False
 
     @property
     def completed(self) -> bool:
@@ -101,6 +105,9 @@ class SubmissionOutcome:
 
 
 _COMPLETED = SubmissionOutcome(SubmissionResult.COMPLETED)
+
+#: The uncertainty that ``nxx_submission_failure`` adds to those of the shared header.
+_MALFORMED = 4
 
 _COUNTED_AS: dict[int, str] = {
     SubmissionResult.COMPLETED: "completed",
@@ -230,6 +237,8 @@ def read_submission(submission: CData) -> SubmissionOutcome | None:
         details["defect"] = enum_or_int(BatchDefect, defect) if defect else None
     elif result == SubmissionResult.PROCESSING_FAILED:
         details["failure"] = enum_or_int(ProcessingFailure, cause)
+    elif result == SubmissionResult.OUTCOME_UNKNOWN and cause == _MALFORMED:
+        details.update(uncertainty=SubmissionUncertainty.SESSION_LOST, malformed=True)
     elif result == SubmissionResult.OUTCOME_UNKNOWN:
         details["uncertainty"] = enum_or_int(SubmissionUncertainty, cause)
     return SubmissionOutcome(result, message, **details)

@@ -172,7 +172,9 @@ export! {
         match &outcome.result {
             SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted) => uncertainty.put(1),
             SubmissionResult::OutcomeUnknown(Uncertainty::OwnerLost) => uncertainty.put(2),
-            SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost) => uncertainty.put(3),
+            SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost | Uncertainty::Malformed) => {
+                uncertainty.put(3)
+            }
             _ => Err(missing_field("uncertainty")),
         }
     }

@@ -614,6 +614,17 @@ def test_outcomes_arrive_during_a_suspension(
 # ---- ends and restorations
 
 
+@pytest.mark.rule("T-6")
+@pytest.mark.parametrize(("status", "malformed"), [(11, True), (13, True), (14, False)])
+def test_outcome_reports_a_malformed_frame(
+    node: LoopbackNode, gated: nervix_ffi.Producer, status: int, malformed: bool
+) -> None:
+    node.control("cut", how="status", code=status, direction="in", kind="SubmitBatchRequest")
+    outcome = gated.submit(rows(1), timeout=TIMEOUT_S).result(timeout=TIMEOUT_S, check=False)
+    assert outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
+    assert outcome.malformed is malformed
+
+
 @pytest.mark.rule("P-8", "B-14")
 def test_disconnect_makes_sent_batches_unknown(
     node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer

@@ -19,6 +19,7 @@ use crate::api::{
     truncate_message, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind,
     Role, Uncertainty,
 };
+use crate::commands::Loss;
 use crate::context::Context;
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::engine::{describe_rejection, is_busy, is_too_large, MIN_STABLE};
@@ -440,9 +441,9 @@ impl Endpoints {
         &mut self,
         cx: &mut Context,
         pending: PendingRequest,
-        kind: ErrorKind,
-        text: &str,
+        loss: &Loss<'_>,
     ) {
+        let (kind, text) = (loss.kind, loss.reason);
         let failed = match pending {
             PendingRequest::Open(call, _) => {
                 let error = Error::new(kind, format!("nothing was opened: {text}"));
@@ -463,8 +464,11 @@ impl Endpoints {
                 None
             }
             PendingRequest::Submit(id, submission) => {
-                let outcome = unknown_outcome(Uncertainty::SessionLost, text);
-                self.resolve_in_flight(cx, id, submission, outcome);
+                let cause = match loss.malformed {
+                    true => Uncertainty::Malformed,
+                    false => Uncertainty::SessionLost,
+                };
+                self.resolve_in_flight(cx, id, submission, unknown_outcome(cause, text));
                 None
             }
             _ => None,

@@ -553,7 +553,7 @@ impl World {
         let in_flight = send_record.is_some_and(|send_record| send_record.in_flight);
         let last = send_record.and_then(|send_record| send_record.last.as_ref());
         match outcome.result {
-            SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost) => {
+            SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost | Uncertainty::Malformed) => {
                 assert!(in_flight, "not known, though {last:?} (P-8)");
             }
             SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded) => assert!(

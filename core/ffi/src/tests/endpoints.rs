@@ -87,6 +87,7 @@ fn submission_outcome_causes() {
         (Uncertainty::Interrupted, 1),
         (Uncertainty::OwnerLost, 2),
         (Uncertainty::SessionLost, 3),
+        (Uncertainty::Malformed, 3),
     ] {
         let actual = causes(SubmissionResult::OutcomeUnknown(uncertainty));
         assert_eq!(actual, (4, [NO, NO, NO, (0, number)]));
