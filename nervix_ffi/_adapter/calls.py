@@ -16,7 +16,7 @@ from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.call import Call
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import (
     official,
 )
@@ -220,25 +220,6 @@ def wait(
         call.run()
     finally:
         call.end()
-
-
-class PolledCall(Call):
-    """A Selector's wait. No call of this library can wake it, so it repeats a repeatable one."""
-
-    __slots__ = ()
-
-    def _new_token(self) -> CData:
-        return TOKEN  # type: ignore[return-value]
-
-    def poll(self) -> bool:
-        try:
-            wait(None, self._function, Deadline(0, None), *self._arguments)
-        except DeadlineError:
-            return False
-        return True
-
-    def remaining(self) -> float:
-        return POLL_INTERVAL_MS / 1000
 
 
 def read_through_outages(read: Callable[..., CData], *arguments: object) -> CData:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from nervix_ffi._native.call import Call, Pause
 from nervix_ffi._native.deadline import NO_DEADLINE, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN
-from nervix_ffi._native.library import lib, library
+from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waker
@@ -19,9 +19,6 @@ from nervix_ffi.errors import Error, InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._results.outcome import Outcome
-
-if not library().bundled and not TYPE_CHECKING:
-    from nervix_ffi._adapter.calls import PolledCall as Call
 
 
 class _Command:
@@ -86,13 +83,14 @@ class Selector(Uncopyable):
 
         Raises:
             ClosedError: The command's session was closed.
+            UnsupportedError: The library is not the bundled one.
         """
+        require("nxx_cancel_with_waker", "Selector")
         if source in self._sources:
             return
         if isinstance(source, InFlight):
             self._sources[source] = None
         elif isinstance(source, Execution):
-            require("nxx_cancel_with_waker", "a command in a Selector")
             self._sources[source] = command = _Command(source, self._waker)
             command.poll()
         else:

@@ -31,7 +31,7 @@ from nervix_ffi.verdicts._sender import (
     logger,
     name_destination,
 )
-from nervix_ffi.verdicts._store import POLL_S, Countdown, JournalFile, Record
+from nervix_ffi.verdicts._store import POLL_S, UNFINISHED, Countdown, JournalFile, Record
 
 #: The clock skew allowed between a client and whatever enforces deadlines.
 _SKEW_NS = 120 * 10**9
@@ -44,6 +44,8 @@ _MAX_NS = 2**63 - 1
 
 #: How long to wait for the health URL, and for writes in flight after an exception.
 _BRIEF_S = 2.0
+
+_UNCOMPENSATED = "state = 'rejected' AND compensation IS NULL"
 
 
 def classify_mutation_error(code: str) -> str:
@@ -74,7 +76,10 @@ class _Verdict(Error):
 
 
 class WriteRejected(_Verdict):
-    """The write was not accepted and never will be.
+    """The write had no effect, and will not be sent again.
+
+    A batch is rejected only if it never entered the graph. Rows that the graph refuses go to its
+    ON MESSAGE ERROR route instead, and their batch is accepted.
 
     Attributes:
         batch_id: The ID of the write.
@@ -115,6 +120,8 @@ class Write:
 
     def wait(self, *, timeout: float | None = None) -> None:
         """Wait until the write is accepted. Repeated calls give the same verdict.
+
+        An accepted batch is the graph's responsibility. The graph may still refuse its rows.
 
         Args:
             timeout: Seconds to wait, or None for no limit.
@@ -172,11 +179,16 @@ class WriteJournal:
     ...     write = journal.submit(producer, [{"item": "lamp", "cents": 4200}])
     ...     write.wait(timeout=10)
 
+    "Accepted" means that the graph took responsibility for the batch, not that it kept every row:
+    refused rows go to the route's ON MESSAGE ERROR clause. A write is rejected if its batch no
+    longer fits the ingestor, its command fails, it expires, or ``resolve`` rejects it.
+
     Writes are recorded before they are sent, and first attempts follow the recorded order for
     each destination. After a restart, reopen the file and call ``resume``.
 
     A journal is thread-safe, and processes can share its file. It works with blocking producers,
     sessions and callbacks only. The recipe "The write journal" covers use from asyncio.
+    With another library than the bundled one, a producer or session raises UnsupportedError.
 
     Args:
         path: The journal file, which only its owner can read. Use one file per cluster.
@@ -204,6 +216,8 @@ class WriteJournal:
         self._handlers: dict[str, Callable[[Write], object]] = {}
         if undetermined := len(self.undetermined()):
             logger.warning("the journal %s has %d undetermined writes", self.path, undetermined)
+        if unfinished := len(self.unfinished()):
+            logger.warning("the journal %s has %d unfinished compensations", self.path, unfinished)
         self._housekeeping()
         self._is_reporting = True
         self._last_error = ""
@@ -240,7 +254,7 @@ class WriteJournal:
         self._file.until(lambda: current.isdisjoint(attempts()), countdown.remaining())
         self._is_reporting = False  # First, because handlers may submit writes.
         self._join(self._reporting, countdown)
-        self._sender.closing = True
+        self._file.closing = True
         self._join(self._sending, countdown)
         self._release(self._file.process)
         self._file.close()
@@ -288,7 +302,7 @@ class WriteJournal:
             ReopenRequiredError: The producer has ended and does not reopen by itself.
             JournalError: The batch could not be recorded, and was not sent.
         """
-        _require_blocking(producer, Producer)
+        _check_target(producer, Producer)
         countdown = Countdown(timeout)
         batch = producer.batch(rows, cast=cast)
         grant = producer.grant
@@ -357,8 +371,7 @@ class WriteJournal:
                 a transaction or a local file.
             JournalError: The command could not be recorded, and was not sent.
         """
-        _require_blocking(session, Session)
-        _require_recovery()
+        _check_target(session, Session)
         countdown = Countdown(timeout)
         execution = session.prepare(statement, params)
         statements = Statement.split(execution.query)
@@ -398,7 +411,7 @@ class WriteJournal:
             raise
 
     def _can_send(self, target: Producer | Session, destination: str) -> bool:
-        return not self._sender.closing and is_usable(target, destination)
+        return not self._file.closing and is_usable(target, destination)
 
     def resume(self, target: Producer | Session) -> None:
         """Start sending the pending writes of a destination.
@@ -410,9 +423,7 @@ class WriteJournal:
         Raises:
             TypeError: ``target`` is not a blocking producer or session.
         """
-        _require_blocking(target, Producer, Session)
-        if isinstance(target, Session):
-            _require_recovery()
+        _check_target(target, Producer, Session)
         self._sender.targets[name_destination(target)] = target
         self._file.wake()
 
@@ -445,6 +456,10 @@ class WriteJournal:
     def on_rejected(self, listener: Callable[[Write], object]) -> None:
         """Register a listener for rejected writes that no caller is waiting for.
 
+        A rejection that arrives before ``Write.wait`` is called reaches both. That is usual for
+        ``execute(...).wait()``, because ``execute`` returns after the verdict. To undo a write
+        once, use ``add_compensation``.
+
         Args:
             listener: Called in the handlers' thread with each rejection not yet reported.
 
@@ -459,7 +474,7 @@ class WriteJournal:
         """Register the handler that compensates for a rejected write.
 
         The handler runs at most once per write. If it raises, or the process exits while it
-        runs, the write is listed by ``unfinished``.
+        runs, that is logged and the write is listed by ``unfinished``.
 
         Args:
             kind: The ``kind`` passed to ``submit`` or ``execute``.
@@ -509,7 +524,7 @@ class WriteJournal:
 
     def unfinished(self) -> list[Write]:
         """Return the writes whose compensation started but did not finish, oldest first."""
-        return self._writes("state = 'rejected' AND compensation = 'unfinished'")
+        return self._writes(UNFINISHED)
 
     def mark_compensated(self, write: Write) -> None:
         """Remove ``write`` from ``unfinished`` after compensating it manually."""
@@ -538,7 +553,7 @@ class WriteJournal:
             while not self._file.closed:
                 self._attempt(self._sender.wait)
                 self._attempt(self._sender.step)
-                if self._sender.closing and self._sender.is_idle:
+                if self._file.closing and self._sender.is_idle:
                     return
                 if time.monotonic() >= self._next_housekeeping:
                     self._attempt(self._housekeeping)
@@ -578,12 +593,9 @@ class WriteJournal:
                 for listener in self._listeners:
                     self._call(listener, batch_id)
                 self._file.change("reported = 1", "batch_id = :id", id=batch_id)
-        due = "state = 'rejected' AND compensation IS NULL"
         for kind, handler in self._handlers.copy().items():
-            for batch_id in self._file.ids(f"{due} AND kind = :kind", kind=kind):
-                if self._file.change(
-                    "compensation = :process", f"batch_id = :id AND {due}", id=batch_id
-                ):
+            for batch_id in self._file.ids(f"{_UNCOMPENSATED} AND kind = :kind", kind=kind):
+                if self._file.claim("compensation = :process", _UNCOMPENSATED, batch_id):
                     end = "done" if self._call(handler, batch_id) else "unfinished"
                     self._file.change("compensation = :end", "batch_id = :id", end=end, id=batch_id)
 
@@ -627,23 +639,27 @@ class WriteJournal:
         owned = "state IN ('waiting', 'undetermined', 'rejected') AND process = :owner"
         self._file.change("process = NULL", owned, owner=process)
         compensating = "state = 'rejected' AND compensation = :owner"
-        self._file.change("compensation = 'unfinished'", compensating, owner=process)
+        for batch_id in self._file.ids(compensating, owner=process):
+            this = f"batch_id = :id AND {compensating}"
+            if self._file.change("compensation = 'unfinished'", this, id=batch_id, owner=process):
+                logger.warning(
+                    "the compensation of write %s was cut short, and will not run again; "
+                    "finish it, then call journal.mark_compensated",
+                    batch_id,
+                )
 
 
-def _require_recovery() -> None:
-    if not library().bundled:
-        raise UnsupportedError(
-            f"{library().path} cannot recover a command of an earlier session; "
-            "journal commands with the bundled library"
-        )
-
-
-def _require_blocking(target: object, *classes: type) -> None:
+def _check_target(target: object, *classes: type) -> None:
     if not isinstance(target, classes):
         raise TypeError(
             f"expected a blocking {' or '.join(cls.__name__ for cls in classes)}, got "
             f"{type(target).__module__}.{type(target).__name__}; from asyncio, use "
             "nervix_ffi.connect and call the journal through asyncio.to_thread"
+        )
+    if not library().bundled:
+        raise UnsupportedError(
+            f"the write journal needs the bundled library, because {library().path} does not "
+            "reconnect in the background; unset NERVIX_CLIENT_LIBRARY"
         )
 
 

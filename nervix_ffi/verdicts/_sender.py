@@ -34,10 +34,15 @@ from nervix_ffi.enums import (
 from nervix_ffi.errors import (
     CancelledError,
     ClosedError,
+    ConnectError,
     DeadlineError,
     Error,
     InvalidArgumentError,
+    MalformedRequest,
+    ProtocolError,
     ReopenRequiredError,
+    TransportError,
+    UncertainError,
 )
 from nervix_ffi.verdicts._store import POLL_S, JournalFile, Record
 
@@ -61,6 +66,8 @@ _TRANSITIONS = {
     "accepted": "state = 'accepted', data = ''",
     # Not an attempt, so the write keeps its position in the queue.
     "not_sent": "state = 'waiting', attempts = attempts - 1",
+    # It may have run, but must not be sent again even if it is idempotent (Client manual, T-6).
+    "malformed_request": "state = 'undetermined'",
     **dict.fromkeys(
         ("processing_failed", "outcome_unknown"),
         "state = CASE idempotent WHEN 0 THEN 'undetermined' ELSE 'waiting' END, doubt = 1",
@@ -79,6 +86,17 @@ IN_FLIGHT = "state = 'sent' AND process = :process"
 
 #: How long an attempt to run a command waits for a connection.
 _CONNECT_S = 2.0
+
+#: After exactly these errors, another attempt can recover a command (Client manual, E-3).
+_TEMPORARY_ERRORS = (
+    CancelledError,
+    ClosedError,
+    ConnectError,
+    DeadlineError,
+    ProtocolError,
+    TransportError,
+    UncertainError,
+)
 
 
 class Result(NamedTuple):
@@ -110,8 +128,6 @@ class Sender:
         self.unsent: dict[str, Producer | Session] = {}
         #: When to retry each destination whose last attempt failed, in monotonic seconds.
         self.stalled: dict[str, float] = {}
-        #: Once set, no attempt starts.
-        self.closing = False
         self._selector = Selector()
         self._batches: dict[Producer, InFlight[str]] = {}
         self._commands: dict[Execution, _Attempt] = {}
@@ -128,20 +144,24 @@ class Sender:
 
     def wait(self) -> None:
         """Wait for an outcome or a change of the file, and collect the outcomes."""
-        ready = []
         with suppress(CancelledError, DeadlineError):
-            ready = self._selector.wait(timeout=POLL_S, cancel=self._changed)
+            self._selector.wait(timeout=POLL_S, cancel=self._changed)
         self._changed = CancelToken()
-        for source in ready:
-            if isinstance(source, Execution):
-                self._finish(source, self._read_command(source))
-            else:
-                self._collect(source)
-        for execution, (_, session, started_at) in list(self._commands.items()):
-            is_overdue = time.monotonic() > started_at + _CONNECT_S
-            if is_overdue and session.connection_state != "online":
-                reason = f"the session is {session.connection_state}"
-                self._finish(execution, Result("no_answer", reason))
+        # Look at the connections first: the error that came with a loss may forbid another attempt.
+        offline = [
+            execution
+            for execution, (_, session, started_at) in self._commands.items()
+            if time.monotonic() > started_at + _CONNECT_S and session.connection_state != "online"
+        ]
+        with suppress(DeadlineError):
+            for source in self._selector.wait(timeout=0):
+                if isinstance(source, Execution):
+                    self._finish(source, self._read_command(source))
+                else:
+                    self._collect(source)
+        for execution in self._commands.keys() & offline:
+            reason = f"the session is {self._commands[execution].session.connection_state}"
+            self._finish(execution, Result("no_answer", reason))
 
     def step(self) -> None:
         """Record the outcomes, and start the next write of each destination."""
@@ -252,7 +272,7 @@ class Sender:
         now = time.monotonic()
         for destination, latest in self.targets.copy().items():
             is_blocked = destination in skip or self.stalled.get(destination, 0) > now
-            if self.closing or is_blocked or not isinstance(latest, kind):
+            if self._file.closing or is_blocked or not isinstance(latest, kind):
                 continue
             first = f"{where} ORDER BY number LIMIT 1"
             for batch_id in self._file.ids(first, destination=destination, tick=now):
@@ -264,17 +284,12 @@ class Sender:
 
     def _claim(self, batch_id: str) -> Record | None:
         """Mark a write as sent, unless another process claimed or settled it first."""
-
-        def claim() -> Record | None:
-            claimed = self._file.change(
-                "state = 'sent', process = :process, attempts = attempts + 1, attempted_at = :tick",
-                "batch_id = :id AND state = 'waiting'",
-                id=batch_id,
-                tick=time.monotonic(),
-            )
-            return self._file.records("batch_id = :id", id=batch_id)[0] if claimed else None
-
-        return self._file.atomically(claim)
+        return self._file.claim(
+            "state = 'sent', process = :process, attempts = attempts + 1, attempted_at = :tick",
+            "state = 'waiting'",
+            batch_id,
+            tick=time.monotonic(),
+        )
 
     def record(self, results: dict[str, Result], where: str, **params: object) -> None:
         """Store the results of the writes that still match ``where``, and clear ``results``."""
@@ -328,6 +343,8 @@ def is_usable(target: Producer | Session, destination: str) -> bool:
 
 
 def _classify_batch(outcome: SubmissionOutcome) -> Result:
+    if outcome.malformed:
+        return Result("malformed_request", str(outcome))
     if isinstance(outcome.refusal, SubmissionRefusal):
         return Result(outcome.refusal.name.lower(), str(outcome))
     codes: dict[int, str] = {
@@ -338,15 +355,17 @@ def _classify_batch(outcome: SubmissionOutcome) -> Result:
 
 
 def _classify_command(record: Record, outcome: Outcome | Error) -> Result:
-    # A local refusal says nothing about earlier attempts.
-    refused = "command_failed" if record.attempts == 1 else "no_answer"
+    # Only the server's outcome for the reference speaks for earlier attempts too.
+    refused_locally = "command_failed" if record.attempts == 1 else "no_answer"
     if isinstance(outcome, Error):
-        is_refusal = isinstance(outcome, InvalidArgumentError)
-        return Result(refused if is_refusal else "no_answer", str(outcome))
-    codes: dict[int, str] = {
+        errors: dict[type[Error], str] = {
+            InvalidArgumentError: refused_locally,
+            MalformedRequest: "malformed_request",
+            **dict.fromkeys(_TEMPORARY_ERRORS, "no_answer"),
+        }
+        return Result(errors.get(type(outcome), "outcome_unknown"), str(outcome))
+    dispositions: dict[int, str] = {
         Disposition.COMPLETED: "accepted",
-        Disposition.FAILED: refused if outcome.origin is None else "command_failed",
-        Disposition.EXECUTION_REFERENCE_EXPIRED: "outcome_unknown",
-        Disposition.EXECUTION_REFERENCE_CONFLICT: "outcome_unknown",
+        Disposition.FAILED: refused_locally if outcome.origin is None else "command_failed",
     }
-    return Result(codes.get(outcome.disposition, "no_answer"), str(outcome))
+    return Result(dispositions.get(outcome.disposition, "outcome_unknown"), str(outcome))

@@ -16,8 +16,9 @@ import time
 import uuid
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, fields
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO, Any, TypeVar
 
@@ -62,6 +63,8 @@ CREATE INDEX uncompensated ON writes (kind) WHERE state = 'rejected' AND compens
 CREATE TABLE processes (name TEXT NOT NULL);
 PRAGMA user_version = {_VERSION}
 """
+
+UNFINISHED = "state = 'rejected' AND compensation = 'unfinished'"
 
 T = TypeVar("T")
 
@@ -116,6 +119,42 @@ def _read_record(row: tuple[Any, ...]) -> Record:
     return Record(**values)
 
 
+def read_summary(path: str, limit: int) -> tuple[dict[str, int], dict[str, list[Record]]]:
+    """Read a journal without changing or creating any file.
+
+    Returns:
+        The number of writes in each state, and the oldest ``limit`` writes that are undetermined,
+        unfinished, waiting and sent.
+    """
+    file = Path(os.path.realpath(path))
+    # With mode=ro alone, SQLite would create a log for a closed journal, and leave it behind.
+    options = "mode=ro" if os.path.exists(f"{file}-wal") else "mode=ro&immutable=1"
+    unresolved = {
+        "undetermined": "state = 'undetermined'",
+        "unfinished": UNFINISHED,
+        "waiting": "state = 'waiting'",
+        "sent": "state = 'sent'",
+    }
+    try:
+        with closing(sqlite3.connect(f"{file.as_uri()}?{options}", _BUSY_S, uri=True)) as db:
+            db.execute("BEGIN")
+            _check_version(db, path)
+            counts = dict(db.execute("SELECT state, count(*) FROM writes GROUP BY state"))
+            oldest = {}
+            for name, where in unresolved.items():
+                query = f"SELECT {', '.join(_RECORD_COLUMNS)} FROM writes WHERE {where}"
+                rows = db.execute(f"{query} ORDER BY number LIMIT ?", [limit])
+                oldest[name] = [_read_record(row) for row in rows]
+            return counts, oldest
+    except sqlite3.Error as error:
+        raise JournalError(f"the journal {path} cannot be read: {error}") from error
+
+
+def _check_version(db: sqlite3.Connection, path: str) -> None:
+    if db.execute("PRAGMA user_version").fetchall() != [(_VERSION,)]:
+        raise JournalError(f"{path} is not a journal of this version of nervix-ffi")
+
+
 class Countdown:
     """The time that is left of a timeout in seconds. None never expires."""
 
@@ -137,6 +176,8 @@ class JournalFile:
         self.path = os.path.realpath(path)
         self.process = uuid.uuid4().hex[:12]
         self.closed = False
+        #: Once set, ``claim`` refuses, so that what this process releases stays released.
+        self.closing = False
         #: Incremented by every ``wake``.
         self.changes = 0
         #: Called by every ``wake``.
@@ -159,7 +200,7 @@ class JournalFile:
         # Never open an existing database here: closing it would drop SQLite's POSIX locks.
         with suppress(FileExistsError):
             _create_private(self.path).close()
-        self.atomically(self._ensure_schema)
+        self.atomically(lambda: self._with_db(self._ensure_schema))
         for suffix in ("", "-wal", "-shm"):
             with suppress(FileNotFoundError):
                 make_private(self.path + suffix)
@@ -184,15 +225,11 @@ class JournalFile:
                     raise
             time.sleep(random.uniform(0, 0.01))
 
-    def _ensure_schema(self) -> None:
-        if not self._execute("SELECT 1 FROM sqlite_master"):
+    def _ensure_schema(self, db: sqlite3.Connection) -> None:
+        if not db.execute("SELECT 1 FROM sqlite_master").fetchall():
             for statement in _SCHEMA.split(";"):
-                self._execute(statement)
-        elif self._execute("PRAGMA user_version") != [(_VERSION,)]:
-            raise JournalError(
-                f"{self.path} is the journal of an older or newer nervix-ffi, "
-                "or a database of another program"
-            )
+                db.execute(statement)
+        _check_version(db, self.path)
 
     def close(self) -> None:
         """Unregister this process and close the file."""
@@ -309,6 +346,19 @@ class JournalFile:
     def change(self, changes: str, where: str, **params: object) -> bool:
         """Update the matching writes, and return whether there were any."""
         return self._write(f"UPDATE writes SET {changes} WHERE {where}", **params)
+
+    def claim(self, changes: str, where: str, batch_id: str, **params: object) -> Record | None:
+        """Update a write and return it, unless another process or thread changed it first."""
+
+        def update() -> Record | None:
+            this = "batch_id = :id"
+            if self.closing or not self.change(
+                changes, f"{this} AND {where}", id=batch_id, **params
+            ):
+                return None
+            return self.records(this, id=batch_id)[0]
+
+        return self.atomically(update)
 
     def _lock_path(self, process: str) -> str:
         return f"{self.path}-{process}.lock"

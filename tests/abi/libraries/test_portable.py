@@ -333,12 +333,18 @@ def test_producer_past_credit_from_threads(session: Any) -> None:
 def test_journal(nervix: Any, session: Any, tmp_path: Path) -> None:
     verdicts = importlib.import_module("nervix_ffi.verdicts")
     till = session.open_producer("till", credit_batches=2)
-    with verdicts.WriteJournal(tmp_path / "journal") as journal:
-        for write in [journal.submit(till, ROWS) for _ in range(5)]:
-            write.wait(timeout=TIMEOUT_S)
-        bundled = nervix.library().bundled
-        with nullcontext() if bundled else pytest.raises(nervix.errors.UnsupportedError):
-            journal.execute(session, "CREATE SCHEMA mine (n I64);").wait(timeout=TIMEOUT_S)
+    bundled = nervix.library().bundled
+    with verdicts.WriteJournal(tmp_path / "journal") as journal, nervix.Selector() as selector:
+        for use in (
+            lambda: journal.resume(till),
+            lambda: journal.resume(session),
+            lambda: journal.submit(till, ROWS).wait(timeout=TIMEOUT_S),
+            lambda: journal.execute(session, "CREATE SCHEMA mine (n I64);").wait(timeout=TIMEOUT_S),
+            lambda: selector.add(nervix.InFlight(till)),
+        ):
+            with nullcontext() if bundled else pytest.raises(nervix.errors.UnsupportedError):
+                use()
+        assert journal.pending() == []
 
 
 def test_invalid_batch_is_not_sent(nervix: Any, session: Any) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from queue import Queue
 
@@ -101,3 +102,28 @@ def test_handler_can_write_and_wait(
     with WriteJournal(path) as journal:
         assert journal.find(released[0].batch_id).record.state == "accepted"
         assert journal.find(write.batch_id).record.compensation == "done"
+
+
+@pytest.mark.parametrize("finder", ["sibling", "next run"])
+def test_interrupted_compensation_is_logged(
+    session: nervix_ffi.Session, path: Path, caplog: pytest.LogCaptureFixture, finder: str
+) -> None:
+    calls: list[Write] = []
+    with ExitStack() as stack:
+        if finder == "sibling":
+            journal = stack.enter_context(WriteJournal(path))
+        killed = WriteJournal(path)
+        # What the kernel does when the process is killed.
+        killed.add_compensation("", lambda _: killed._file._detach())
+        with suppress(nervix_ffi.ClosedError):
+            killed.execute(session, "DROP RELAY missing;")
+        killed._reporting.join()
+        if finder == "next run":
+            journal = stack.enter_context(WriteJournal(path))
+        journal.add_compensation("", calls.append)
+        eventually(journal.unfinished)
+        (write,) = journal.unfinished()
+    (logged,) = [record for record in caplog.records if write.batch_id in record.message]
+    assert (logged.levelname, calls) == ("WARNING", [])
+    WriteJournal(path).close()
+    assert "1 unfinished" in caplog.messages[-1]

@@ -11,7 +11,6 @@ import pytest
 from nervix_ffi import verdicts
 from nervix_ffi.enums import SubmissionRefusal
 from nervix_ffi.verdicts import MUTATION_ERROR_CLASSES
-from tests.support.programs import run_python
 
 
 def recipe(root: Path) -> str:
@@ -22,7 +21,7 @@ def test_table_has_every_code(root: Path) -> None:
     rows = re.findall(r"^\| `(\w+)` \| (\w+) \| .+ \|$", recipe(root), re.M)
     transient = dict.fromkeys(
         [refusal.name.lower() for refusal in SubmissionRefusal]
-        + ["not_sent", "no_answer", "processing_failed", "outcome_unknown"],
+        + ["not_sent", "no_answer", "processing_failed", "outcome_unknown", "malformed_request"],
         "transient",
     )
     assert dict(rows) == transient | MUTATION_ERROR_CLASSES
@@ -53,13 +52,3 @@ def test_docstring_example(
     output: list[str] = []
     doctest.DocTestRunner(verbose=False).run(test, out=output.append)
     assert not output, "".join(output)
-
-
-def test_ticket_holds_example(root: Path) -> None:
-    run = run_python(root / "examples" / "ticket_holds.py")
-    assert (run.returncode, run.stderr) == (0, "")
-    lines = run.stdout.splitlines()
-    assert [line for line in lines if "free again" in line] == [
-        f"seat {seat} is free again: its hold was rejected (invalid_batch)" for seat in ("B1", "B2")
-    ]
-    assert lines[-1] == "held in the end: A1 A2 A3"

@@ -6,6 +6,9 @@ import logging
 import re
 import sqlite3
 import subprocess
+import sys
+from contextlib import closing
+from datetime import datetime, timezone
 from pathlib import Path
 
 import pytest
@@ -13,6 +16,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined, _store
+from nervix_ffi.verdicts.__main__ import main
 from tests.programs.verdicts.helpers import rejection, resume, suspend
 from tests.support import TIMEOUT_S, eventually, full_disk, wait
 from tests.support.endpoints import override_reply, rows
@@ -158,3 +162,62 @@ def test_cli_lists_unresolved_writes(
     missing = printed(path.parent / "missing")
     assert (missing.returncode, missing.stdout) == (1, "")
     assert not (path.parent / "missing").exists()
+
+
+def list_journal(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run the listing, and check that it changes and creates no file."""
+    monkeypatch.setattr(sys, "argv", ["verdicts", str(path)])
+    before = {file: file.read_bytes() for file in path.parent.iterdir()}
+    try:
+        main()
+    finally:
+        assert {file: file.read_bytes() for file in path.parent.iterdir()} == before
+
+
+@pytest.mark.parametrize("content", ["empty", "text", "database", "truncated"])
+def test_cli_refuses_other_files(path: Path, monkeypatch: pytest.MonkeyPatch, content: str) -> None:
+    path.write_text("not a journal\n" * (content == "text"))
+    if content == "database":
+        with closing(sqlite3.connect(path)) as db:
+            db.execute("CREATE TABLE writes (name TEXT)")
+    if content == "truncated":
+        WriteJournal(path).close()
+        path.write_bytes(path.read_bytes()[:5000])
+    with pytest.raises(SystemExit, match=rf"\A.*{path.name}.*\Z"):
+        list_journal(path, monkeypatch)
+
+
+@pytest.mark.parametrize("count", [0, 20, 21])
+def test_cli_lists_the_oldest_writes(
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    count: int,
+) -> None:
+    path = tmp_path / "50% of #1.journal"
+    suspend(node, quick)
+    with WriteJournal(path) as journal:
+        ids = [journal.submit(quick, rows(number)).batch_id for number in range(count)]
+    list_journal(path, monkeypatch)
+    summary, *lines = capsys.readouterr().out.splitlines()
+    assert summary == (f"{count} waiting" if count else "no writes")
+    assert [line.split()[0] for line in lines[2:]] == ids[:20] + ["and"] * (count > 20)
+
+
+def test_every_commit_is_synced(journal: WriteJournal) -> None:
+    assert journal._file._execute("PRAGMA synchronous") == [(2,)]  # FULL
+
+
+def test_prune_deletes_only_accepted_writes(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    kept = ["waiting", "sent", "undetermined", "rejected"]
+    suspend(node, quick)
+    for state in [*kept, "accepted"]:
+        write = journal.submit(quick, rows(1))
+        changes = "state = :state, process = NULL"
+        journal._file.change(changes, "batch_id = :id", state=state, id=write.batch_id)
+    journal.prune(datetime.max.replace(tzinfo=timezone.utc))
+    assert [record.state for record in journal._file.records("TRUE ORDER BY number")] == kept

@@ -242,3 +242,26 @@ def test_forked_child_does_not_keep_its_parent_alive(journal: WriteJournal, path
         os.close(writer)
         os.close(reader)
         os.waitpid(child, 0)
+
+
+@pytest.mark.parametrize("rival", ["state = 'sent', process = 'other'", "state = 'rejected'"])
+def test_write_is_claimed_only_while_it_waits(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, rival: str
+) -> None:
+    """Another process acts after this one has picked the write."""
+    suspend(node, quick)
+    write = journal.submit(quick, rows(1))
+    journal._file.change(rival, "TRUE")
+    before = write.record
+    assert journal._sender._claim(write.batch_id) is None
+    assert write.record == before
+
+
+def test_closing_journal_claims_nothing(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    """A thread that outlives the timeout of close() would leave its claim without an owner."""
+    suspend(node, quick)
+    write = journal.submit(quick, rows(1))
+    journal._file.closing = True
+    assert journal._sender._claim(write.batch_id) is None

@@ -6,12 +6,14 @@ import time
 from datetime import datetime, timezone
 from pathlib import Path
 from queue import Queue
+from unittest.mock import Mock
 
 import pyarrow.ipc
 import pytest
 
 import nervix_ffi
-from nervix_ffi.enums import EndpointState
+from nervix_ffi import errors
+from nervix_ffi.enums import Disposition, EndpointState, Origin
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import (
     MUTATION_ERROR_CLASSES,
@@ -21,6 +23,7 @@ from nervix_ffi.verdicts import (
     WriteUndetermined,
     classify_mutation_error,
 )
+from nervix_ffi.verdicts._sender import _classify_command
 from tests.programs.verdicts.helpers import (
     OTHER_FIELDS,
     change_schema,
@@ -148,12 +151,12 @@ def test_two_devices_derive_the_same_verdict(
         for instance in (journal, other):
             instance.resume(changed)
         assert [rejection(write).code for write in writes] == ["invalid_batch", "invalid_batch"]
-        printed, errors = finish(
+        printed, logged = finish(
             start_python(
                 program("programs/verdicts/journal_verdict"), str(path), writes[0].batch_id
             )
         )
-        assert (printed.strip(), errors) == (str(rejection(writes[0])), "")
+        assert (printed.strip(), logged) == (str(rejection(writes[0])), "")
 
 
 # ---- no verdict
@@ -238,7 +241,95 @@ def test_refusal_after_lost_outcome_is_undetermined(
     assert (caught.value.code, write.record.attempts) == ("invalid_batch", 2)
 
 
+@pytest.mark.rule("T-6")
+@pytest.mark.parametrize("status", [11, 13])
+@pytest.mark.parametrize("kind", ["CommandRequest", "SubmitBatchRequest"])
+def test_frame_that_ended_the_call_is_not_resent(
+    node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal, kind: str, status: int
+) -> None:
+    node.control("cut", how="status", code=status, direction="in", kind=kind, when="before")
+    if kind == "CommandRequest":
+        write = journal.execute(session, "CREATE SCHEMA mine (i I64);")
+    else:
+        write = journal.submit(producer(session), rows(1), idempotent=True)
+    with pytest.raises(WriteUndetermined) as caught:
+        write.wait(timeout=TIMEOUT_S)
+    assert (caught.value.code, write.record.attempts) == ("malformed_request", 1)
+
+
+@pytest.mark.rule("C-8")
+@pytest.mark.parametrize("reason", ["InvalidRequest", "UnsupportedRequest", "UnsupportedValue"])
+def test_invalid_request_is_not_resent(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    reason: str,
+) -> None:
+    for kind in ("CommandRequest", "SubmitBatchRequest"):
+        node.control("reject", kind=kind, reason=reason)
+    command = journal.execute(session, "CREATE SCHEMA mine (i I64);")
+    batch = journal.submit(quick, rows(1), idempotent=True)
+    assert rejection(batch).code == "invalid_batch"
+    with pytest.raises(WriteUndetermined) as caught:
+        command.wait(timeout=TIMEOUT_S)
+    assert (caught.value.code, command.record.attempts) == ("malformed_request", 1)
+
+
 # ---- commands
+
+
+@pytest.mark.parametrize(
+    ("error", "first", "later"),
+    [
+        (errors.InvalidArgumentError, "command_failed", "no_answer"),
+        (errors.RejectedError, "outcome_unknown", "outcome_unknown"),
+        (errors.MalformedRequest, "malformed_request", "malformed_request"),
+        (errors.ReferenceExpired, "outcome_unknown", "outcome_unknown"),
+        (errors.Error, "outcome_unknown", "outcome_unknown"),
+        (errors.UncertainError, "no_answer", "no_answer"),
+        (errors.ConnectError, "no_answer", "no_answer"),
+        (errors.TransportError, "no_answer", "no_answer"),
+        (errors.ClosedError, "no_answer", "no_answer"),
+    ],
+)
+def test_refusal_rejects_only_a_first_attempt(
+    error: type[errors.Error], first: str, later: str
+) -> None:
+    results = [_classify_command(Mock(attempts=count), error("why")) for count in (1, 2, 3)]
+    assert results == [(first, "why"), (later, "why"), (later, "why")]
+
+
+@pytest.mark.parametrize(
+    ("disposition", "origin", "code"),
+    [
+        (Disposition.FAILED, None, "no_answer"),
+        (Disposition.FAILED, Origin.RECOVERED, "command_failed"),
+        (Disposition.COMPLETED, Origin.RECOVERED, "accepted"),
+        (Disposition.EXECUTION_REFERENCE_EXPIRED, None, "outcome_unknown"),
+        (Disposition.EXECUTION_REFERENCE_CONFLICT, None, "outcome_unknown"),
+        (99, Origin.EXECUTED, "outcome_unknown"),
+    ],
+)
+def test_only_the_server_rejects_a_later_attempt(
+    disposition: int, origin: Origin | None, code: str
+) -> None:
+    outcome = Mock(disposition=disposition, origin=origin)
+    assert _classify_command(Mock(attempts=2), outcome).code == code
+
+
+@pytest.mark.rule("C-8", "E-3")
+def test_invalid_recovery_is_undetermined(node: LoopbackNode, journal: WriteJournal) -> None:
+    node.control("delay", kind="CommandRequest", when="after")
+    with connect(node) as session:
+        write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0)
+        wait(node, held=1)
+    node.control("reject", kind="CommandRequest", reason="InvalidRequest")
+    with connect(node) as session:
+        journal.resume(session)
+        with pytest.raises(WriteUndetermined) as caught:
+            write.wait(timeout=TIMEOUT_S)
+    assert (caught.value.code, write.record.attempts) == ("malformed_request", 2)
 
 
 def test_command_verdicts(session: nervix_ffi.Session, journal: WriteJournal) -> None:
