@@ -43,6 +43,7 @@ INTEGRATION = (
     "tests/programs/test_paced_simulation.py",
     "tests/programs/testing/test_plugin.py",
     "tests/programs/verdicts/test_crashes.py",
+    "tests/programs/verdicts/test_ticket_holds.py",
     "tests/stress",
 )
 

@@ -1,46 +1,15 @@
 """Journal writes of every kind, and die just before or after the nth durable step."""
 
 import contextlib
-import os
 import sys
 
 import nervix_ffi
 from nervix_ffi.verdicts import WriteJournal, WriteRejected
-from nervix_ffi.verdicts._store import JournalFile
+from tests.programs.verdicts.subprocesses.crash import Crash
 
 path, server, crash_at = sys.argv[1:4]
 number, start = map(int, sys.argv[4:])
-steps = 0
-real = JournalFile.atomically
-
-
-def die(where):
-    if where == crash_at and steps >= number:
-        os.kill(os.getpid(), 9)  # SIGKILL, or TerminateProcess on Windows.
-
-
-def atomically(self, function):
-    changed = False
-
-    def counted():
-        global steps
-        nonlocal changed
-        before = self._db.total_changes
-        result = function()
-        changed = self._db.total_changes > before
-        steps += changed
-        if changed:
-            die("before")
-        return result
-
-    with self._mutex:
-        result = real(self, function if self._db and self._db.in_transaction else counted)
-        if changed:
-            die("after")
-    return result
-
-
-JournalFile.atomically = atomically
+Crash(crash_at, number)
 
 
 def note(kind, batch_id):
