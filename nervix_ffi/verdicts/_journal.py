@@ -457,8 +457,8 @@ class WriteJournal:
         """Register a listener for rejected writes that no caller is waiting for.
 
         A rejection that arrives before ``Write.wait`` is called reaches both. That is usual for
-        ``execute(...).wait()``, because ``execute`` returns after the verdict. To undo a write
-        once, use ``add_compensation``.
+        ``execute(...).wait()``, because ``execute`` returns after the verdict. Compensate only
+        in a handler of ``add_compensation``.
 
         Args:
             listener: Called in the handlers' thread with each rejection not yet reported.
