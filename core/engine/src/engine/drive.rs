@@ -11,7 +11,6 @@ use super::Engine;
 use crate::api::{Cause, ConnId, Error, ErrorKind, Now, SubscriptionId};
 use crate::commands::{Commands, Progress};
 use crate::exchange::{Exchange, PendingRequest, SendError};
-use crate::invariant::expected;
 use crate::restoration::RestorationCause;
 use crate::subscriptions::SubscriptionState;
 
@@ -102,7 +101,7 @@ impl Engine {
 
     /// Treats unanswered restorations as refused, so they are retried with backoff (S-7, K-5).
     pub(super) fn expire_restorations(&mut self, now: Now, conn: ConnId) {
-        let Some(exchange) = expected(self.exchanges.get(&conn)) else {
+        let Some(exchange) = self.exchanges.get(&conn) else {
             return;
         };
         for pending in exchange.in_flight().collect::<Vec<_>>() {
