@@ -1208,6 +1208,10 @@ impl World {
         if !self.host.connected {
             // A failed connect leaves no session to check.
             self.until(self.now + time_limit);
+            // A wait on an empty group outlives the session, and ends when the group is closed.
+            if self.ledger.is_some() {
+                self.close_group();
+            }
             self.finish();
             return;
         }

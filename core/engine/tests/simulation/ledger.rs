@@ -233,7 +233,7 @@ impl World {
     }
 
     /// Closes the group, and opens the next one.
-    fn close_group(&mut self) {
+    pub(crate) fn close_group(&mut self) {
         let now = self.time();
         let ledger = self.ledger();
         let (id, group) = (ledger.id, ledger.group);
