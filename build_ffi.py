@@ -1,9 +1,8 @@
-"""Build the cffi extension ``nervix_ffi._ffi`` from the headers in ``include/``.
+"""Generate the cffi extension ``nervix_ffi._ffi`` from the headers in ``include/``.
 
 The extension is not linked with the client library. It calls each function through a pointer,
-which ``nervix_ffi._native.library`` sets at import time.
+which ``nervix_ffi._native.library`` sets at import time. ``setup.py`` compiles it.
 
-    python build_ffi.py           compile the extension into the source tree
     python build_ffi.py --stub    print nervix_ffi/_ffi.pyi
     python build_ffi.py --enums   print nervix_ffi/enums.py
 """
@@ -12,10 +11,8 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import sys
 import sysconfig
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -27,6 +24,10 @@ ROOT = Path(__file__).resolve().parent
 HEADERS = (ROOT / "include" / "nervix_client.h", ROOT / "include" / "nervix_client_ext.h")
 GLUE_HEADER = ROOT / "nervix_ffi" / "_native" / "glue.h"
 MODULE = "nervix_ffi._ffi"
+
+#: The hand-written extension module. It is compiled with the same arguments.
+CAPI_MODULE = "nervix_ffi._capi"
+CAPI_SOURCE = GLUE_HEADER.with_name("capi.c")
 
 #: The stable ABI to compile for. Free-threaded interpreters have none.
 LIMITED_API = "0x030A0000"
@@ -64,16 +65,15 @@ def _read_enums() -> dict[str, dict[str, int]]:
 
 def _source_text() -> str:
     """Return the C source that precedes the code that cffi generates."""
-    lines = ['#include "glue.c"', '#include "owner.c"', '#include "cells.c"']
+    lines = ['#include "glue.c"']
     lines += [f'#include "{header.name}"' for header in HEADERS]
     functions = read_functions(*HEADERS)
     for name, function in functions.items():
         pointer = c_ast.Decl(name, [], [], ["static"], [], c_ast.PtrDecl([], function), None, None)
         lines += [f"#define {name} slot_{name}", f"{CGenerator().visit(pointer)};"]
-    lines.append('#include "packer.c"')  # It calls the library, through one of these pointers.
     lines.append("static void **nervix_slot(const char *name) {")
     lines += [f'  if (strcmp(name, "{name}") == 0) return (void **)&{name};' for name in functions]
-    return "\n".join([*lines, "  return NULL;", "}", '#include "row_iterator.c"'])
+    return "\n".join([*lines, "  return NULL;", "}"])
 
 
 def uses_limited_api() -> bool:
@@ -90,7 +90,7 @@ def compile_arguments() -> dict[str, list[object]]:
 
 
 def make_builder() -> FFI:
-    """Return the cffi builder, ready to emit the extension's C source or to compile it."""
+    """Return the cffi builder, ready to emit the extension's C source."""
     builder = FFI()
     builder.cdef(read_declarations(GLUE_HEADER, *HEADERS))
     builder.cdef("void **nervix_slot(const char *name);")
@@ -135,6 +135,7 @@ def stub_text() -> str:
         "    def addressof(self, library: Lib, name: str) -> CData: ...",
         "    def typeof(self, function: object) -> Any: ...",
         "    def new(self, cdecl: str, init: object = ...) -> CData: ...",
+        "    def gc(self, cdata: CData, destructor: object) -> CData: ...",
         "    def cast(self, cdecl: str, source: object) -> CData: ...",
         "    def from_buffer(self, cdecl: str, data: object) -> CData: ...",
         "    def buffer(self, cdata: CData, size: int = ...) -> CBuffer: ...",
@@ -218,20 +219,15 @@ def enums_text() -> str:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Compile the extension in place, or print a generated file."""
+    """Print a generated file."""
     if list(arguments) == ["--stub"]:
         sys.stdout.write(stub_text())
         return 0
     if list(arguments) == ["--enums"]:
         sys.stdout.write(enums_text())
         return 0
-    if arguments:
-        sys.stderr.write(f"{__doc__}\n")
-        return 2
-    with tempfile.TemporaryDirectory() as folder:
-        built = Path(make_builder().compile(tmpdir=folder))
-        print(shutil.copy2(built, ROOT / "nervix_ffi" / built.name))
-    return 0
+    sys.stderr.write(f"{__doc__}\n")
+    return 2
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Build the Rust library, the loopback node and the cffi extension. See also pyproject.toml."""
+"""Build the Rust library, the loopback node and both extensions. See also pyproject.toml."""
 
 from __future__ import annotations
 
@@ -71,9 +71,17 @@ def run_cargo(cargo: str, verb: str, *arguments: str) -> list[Path]:
 
 
 class BuildExtension(build_ext):
-    """Install the library, the node and the headers next to the extension."""
+    """Install the library, the node and the headers next to the extensions."""
 
     def build_extension(self, ext: Extension) -> None:
+        self.force = True  # The headers and the included C files may have changed.
+        if ext.name == build_ffi.MODULE:
+            self.build_binding(ext)
+        elif not PREBUILT:
+            self.prepare_compiler()
+            super().build_extension(ext)
+
+    def build_binding(self, ext: Extension) -> None:
         package = Path(self.get_ext_fullpath(ext.name)).parent
         shutil.copytree(ROOT / "include", package / "include", dirs_exist_ok=True)
         if PREBUILT:
@@ -107,7 +115,6 @@ class BuildExtension(build_ext):
         source.parent.mkdir(parents=True, exist_ok=True)
         build_ffi.make_builder().emit_c_code(str(source))
         ext.sources = [str(source)]
-        self.force = True  # The headers and the glue code may have changed.
         super().build_extension(ext)
 
 
@@ -132,10 +139,14 @@ setup(
     cmdclass={"build_ext": BuildExtension, "sdist": TrackedSdist},
     ext_modules=[
         Extension(
-            build_ffi.MODULE,
-            sources=[],
+            name,
+            sources=sources,
             py_limited_api=build_ffi.uses_limited_api(),
             **build_ffi.compile_arguments(),
+        )
+        for name, sources in (
+            (build_ffi.CAPI_MODULE, [build_ffi.CAPI_SOURCE.relative_to(ROOT).as_posix()]),
+            (build_ffi.MODULE, []),
         )
     ],
     # Type checkers cannot follow the import hook of the default editable mode.

@@ -63,8 +63,8 @@ def build_core(target: Target, output: Path) -> None:
         shutil.copy2(CARGO_TARGET_DIR / target.rust_triple / "dist" / name, output)
 
 
-def build_extension(target: Target, output: Path) -> None:
-    """Compile the cffi extension for the stable ABI into ``output``."""
+def build_extensions(target: Target, output: Path) -> None:
+    """Compile both extension modules for the stable ABI into ``output``."""
     if target == WINDOWS:
         python = find_toolchain(target.name)
         flags = [f"-I{python}/include", f"{python}/libs/python3.lib"]
@@ -78,9 +78,11 @@ def build_extension(target: Target, output: Path) -> None:
     flags += [f"-DPy_LIMITED_API={build_ffi.LIMITED_API}", "-shared", "-O2", "-s"]
     with tempfile.TemporaryDirectory() as folder:
         build_ffi.make_builder().emit_c_code(f"{folder}/_ffi.c")
-        command = [ZIG, "cc", "-target", target.zig_triple, "_ffi.c", "-o", target.extension]
-        subprocess.run([*command, *flags], cwd=folder, check=True)
-        shutil.copy2(Path(folder, target.extension), output)
+        for module, source in (("_ffi", "_ffi.c"), ("_capi", str(build_ffi.CAPI_SOURCE))):
+            name = module + target.extension_suffix
+            command = [ZIG, "cc", "-target", target.zig_triple, source, "-o", name]
+            subprocess.run([*command, *flags], cwd=folder, check=True)
+            shutil.copy2(Path(folder, name), output)
 
 
 def main() -> None:
@@ -90,7 +92,7 @@ def main() -> None:
     target = TARGETS[parser.parse_args().target]
     with tempfile.TemporaryDirectory() as binaries:
         build_core(target, Path(binaries))
-        build_extension(target, Path(binaries))
+        build_extensions(target, Path(binaries))
         environment = {"NERVIX_PREBUILT": binaries, "NERVIX_PLATFORM_TAG": target.wheel_tag}
         subprocess.run(
             [sys.executable, "-m", "build", "--quiet", ROOT],

@@ -81,11 +81,13 @@ def inspect(wheel: Path, target: Target, folder: Path) -> None:
     (metadata,) = folder.glob("*.dist-info/WHEEL")
     assert f"Tag: cp310-abi3-{target.wheel_tag}" in metadata.read_text().splitlines()
     subprocess.run([sys.executable, "-m", "abi3audit", "--strict", wheel], check=True)
+    modules = {module: module + target.extension_suffix for module in ("_ffi", "_capi")}
     exports = {
         name: inspect_binary(lief.parse(folder / "nervix_ffi" / name), target)
-        for name in (target.library, target.node, target.extension)
+        for name in (target.library, target.node, *modules.values())
     }
-    assert "PyInit__ffi" in exports[target.extension]
+    for module, name in modules.items():
+        assert f"PyInit_{module}" in exports[name]
     if target == ARM:  # blake3 exports this Rust function for its own NEON code.
         exports[target.library].discard("blake3_compress_in_place_portable")
     difference = exports[target.library] ^ set(EXPORTS)

@@ -21,7 +21,7 @@ EXPORTS = sorted(build_ffi.read_functions(*build_ffi.HEADERS))
 
 @dataclass(frozen=True)
 class Target:
-    """A platform, as each tool names it, and the file names of its three binaries."""
+    """A platform, as each tool names it, and the file names of its binaries."""
 
     name: str
     wheel_tag: str
@@ -29,7 +29,7 @@ class Target:
     zig_triple: str
     library: str = "libnervix_client_ffi.so"
     node: str = "nervix-loopback"
-    extension: str = "_ffi.abi3.so"
+    extension_suffix: str = ".abi3.so"
 
 
 LINUX = Target(
@@ -55,7 +55,7 @@ WINDOWS = Target(
     "x86_64-windows-gnu",
     library="nervix_client_ffi.dll",
     node="nervix-loopback.exe",
-    extension="_ffi.pyd",
+    extension_suffix=".pyd",
 )
 TARGETS = {target.name: target for target in (LINUX, ARM, MUSL, MACOS, WINDOWS)}
 

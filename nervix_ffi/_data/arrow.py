@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import ctypes
 from typing import TYPE_CHECKING, Any, Protocol, TypeGuard, runtime_checkable
 
+from nervix_ffi._capi import capsule_address
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check
 from nervix_ffi._native.owner import new_arrow_capsules
@@ -41,11 +41,6 @@ class ArrowStreamExporter(Protocol):
 def is_arrow(data: object) -> TypeGuard[ArrowArrayExporter | ArrowStreamExporter]:
     """Test for Arrow data. This is much faster than ``isinstance`` with a protocol."""
     return hasattr(data, "__arrow_c_stream__") or hasattr(data, "__arrow_c_array__")
-
-
-_get_pointer = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_char_p)(
-    ("PyCapsule_GetPointer", ctypes.pythonapi)
-)
 
 
 def import_pyarrow() -> Any:
@@ -116,14 +111,14 @@ class Exported(ArrowRows):
 def export_capsules(batch: CData) -> tuple[object, object]:
     """Export a native batch as schema and array capsules, which free any unconsumed data."""
     schema, array = new_arrow_capsules()
-    array_pointer = ffi.cast("struct ArrowArray *", _get_pointer(array, b"arrow_array"))
+    array_pointer = ffi.cast("struct ArrowArray *", capsule_address(array, b"arrow_array"))
     check(lib.nxx_batch_arrow(batch, schema_pointer(schema), array_pointer))
     return schema, array
 
 
 def schema_pointer(capsule: object) -> CData:
     """Borrow the schema in a capsule. The capsule must outlive the pointer."""
-    return ffi.cast("struct ArrowSchema *", _get_pointer(capsule, b"arrow_schema"))
+    return ffi.cast("struct ArrowSchema *", capsule_address(capsule, b"arrow_schema"))
 
 
 def to_dataframe(table: Any) -> pandas.DataFrame:
@@ -147,12 +142,12 @@ def export_stream(data: ArrowArrayExporter | ArrowStreamExporter) -> tuple[CData
     is_batch = type(data).__name__ == "RecordBatch"
     if hasattr(data, "__arrow_c_array__") and (is_batch or not hasattr(data, "__arrow_c_stream__")):
         pair = data.__arrow_c_array__()
-        array = ffi.cast("struct ArrowArray *", _get_pointer(pair[1], b"arrow_array"))
+        array = ffi.cast("struct ArrowArray *", capsule_address(pair[1], b"arrow_array"))
         stream = ffi.new("struct ArrowArrayStream *")
         table = ffi.new("struct nervix_arrow_table *", [schema_pointer(pair[0]), array])
         lib.nervix_arrow_stream(stream, table)
         return stream, (pair, table)
     capsule = data.__arrow_c_stream__()
     return ffi.cast(
-        "struct ArrowArrayStream *", _get_pointer(capsule, b"arrow_array_stream")
+        "struct ArrowArrayStream *", capsule_address(capsule, b"arrow_array_stream")
     ), capsule

@@ -5,19 +5,17 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Sized
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data import arrow
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowRows, ArrowStreamExporter
-from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
+from nervix_ffi._data.column import Column, read_batch_column, to_dicts
 from nervix_ffi._data.convert import convert_arrow
-from nervix_ffi._data.fields import Field
 from nervix_ffi._data.html import rows_to_html
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.models import RowLike
+from nervix_ffi._data.packer import RowPacker
 from nervix_ffi._data.pandas import unwrap_frame
-from nervix_ffi._data.rows import collect_rows, convert_rows
 from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, require
@@ -105,7 +103,7 @@ class Batch(ArrowRows, RowContainer):
 
     def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
         if model is not None:
-            return list(map(model_reader(model, self.schema.fields, False), self.rows()))
+            return model_reader(model, self.schema.fields, False).read(self)
         columns = [
             read_batch_column(self._pointer, index, field, self._count)
             for index, field in enumerate(self.schema.fields)
@@ -140,14 +138,6 @@ def count_batch_rows(schema: Schema, data: Batch | IpcData) -> int:
     return int(lib.nx_batch_row_count(batch.pointer)) if batch else 0
 
 
-def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:
-    """Copy a column out of a native batch."""
-    functions = lib.nx_batch_states, lib.nx_batch_fixed, lib.nx_batch_varlen, lib.nx_batch_offsets
-    return read_column(
-        Cells(*(partial(function, batch) for function in functions)), index, field, rows
-    )
-
-
 def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
     """Convert Arrow data or dicts to a batch with the schema of an endpoint (B-13).
 
@@ -162,7 +152,8 @@ def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
     if arrow.is_arrow(source):
         pointer = convert_arrow(schema, source, options)
     else:
-        pointer = convert_rows(schema, collect_rows(source), options)
+        packer = RowPacker(schema, options)
+        pointer = packer.join(packer.pack_all(source))
     batch = Batch(schema, pointer)
     if not batch and not isinstance(data, Sized):
         raise InvalidArgumentError(

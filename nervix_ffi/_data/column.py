@@ -3,40 +3,24 @@
 from __future__ import annotations
 
 import struct
+from array import array
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from nervix_ffi._data.cells import mask_cells, split_cells, zip_cells
+from nervix_ffi._capi import mask_cells, split_cells, zip_cells
+from nervix_ffi._data.column_types import column_type
 from nervix_ffi._data.fields import Field
 from nervix_ffi._data.values import REDACTED
-from nervix_ffi._native.library import ffi
+from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi._util.text import printable_name
-from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import TypeMismatchError, UnsupportedError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
-
-#: The ``struct`` format of each fixed-width type. Times are integer nanoseconds.
-FORMATS: dict[Type | int, Any] = {
-    Type.U8: "B",
-    Type.I8: "b",
-    Type.U16: "H",
-    Type.I16: "h",
-    Type.U32: "I",
-    Type.I32: "i",
-    Type.U64: "Q",
-    Type.I64: "q",
-    Type.F32: "f",
-    Type.F64: "d",
-    Type.BOOL: "?",
-    Type.DATETIME: "q",
-    Type.DURATION: "q",
-}
 
 
 @dataclass(frozen=True, repr=False)
@@ -79,50 +63,43 @@ class Column:
         Returns:
             One item per row, with None for a null and REDACTED for a redacted value.
         """
-        cells = self._innermost()
-        kind = self.field.levels[-1].type
-        if kind in TIME_TYPES:
-            cells = list(map(partial(int.__new__, TIME_TYPES[kind]), cells))
-            if datetimes:
-                cells = list(map(_TIME_CONVERTERS[kind], cells))
+        cells = self._innermost(datetimes)
         for level, (_, length) in reversed(list(enumerate(self.field.levels[:-1]))):
-            cells = _split_at(
-                cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist()
-            )
+            ends = array("Q", range(0, len(cells) + 1, length)) if length else self.offsets[level]
+            cells = split_cells(cells, ends.tobytes(), False)
         mask_cells(cells, self.states.tobytes(), REDACTED)
         return cells
 
-    def _innermost(self) -> list[Any]:
-        kind = self.field.levels[-1].type
-        if kind in FORMATS:
+    def _innermost(self, datetimes: bool) -> list[Any]:
+        scalar = self.field.levels[-1].type
+        kind = column_type(scalar)
+        if kind.time is not None:
+            if datetimes:
+                return kind.time.read_standard(self.values)
+            return list(map(partial(int.__new__, kind.time.exact), self.values.tolist()))
+        if kind.format:
             return self.values.tolist()
         offsets = self.offsets[len(self.field.levels) - 1]
-        return split_cells(self.values.tobytes(), offsets.tobytes(), kind == Type.STRING)
-
-
-TIME_TYPES: dict[Type | int, type[int]] = {Type.DATETIME: Timestamp, Type.DURATION: Duration}
-_TIME_CONVERTERS: dict[Type | int, Callable[[Any], Any]] = {
-    Type.DATETIME: Timestamp.to_datetime,
-    Type.DURATION: Duration.to_timedelta,
-}
-
-
-def _split_at(cells: Any, ends: Sequence[int]) -> list[Any]:
-    return [cells[start:end] for start, end in zip(ends, ends[1:])]
+        return split_cells(self.values.tobytes(), offsets.tobytes(), scalar == Type.STRING)
 
 
 def to_dicts(
     columns: Sequence[Column], count: int, datetimes: bool = False
 ) -> list[dict[str, Any]]:
     """Transpose columns into ``count`` dicts. Raises TypeMismatchError on duplicate names."""
-    names = [column.field.name for column in columns]
+    names = tuple(column.field.name for column in columns)
+    check_unique(names)
+    return zip_cells(names, tuple(column.to_list(datetimes=datetimes) for column in columns), count)
+
+
+def check_unique(names: Sequence[str]) -> None:
+    """Raise TypeMismatchError if two columns have the same name."""
     if len(set(names)) < len(names):
         duplicate = next(name for name in names if names.count(name) > 1)
         raise TypeMismatchError(
             f"two columns are called {duplicate}, so rows cannot be dicts; "
             "use column() with an index, or to_arrow()"
         )
-    return zip_cells(names, [column.to_list(datetimes=datetimes) for column in columns], count)
 
 
 class Cells(NamedTuple):
@@ -158,11 +135,11 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
             count *= outer.length
     level = len(field.levels) - 1
     kind = field.levels[-1].type
-    if kind in FORMATS:
-        size = count * struct.calcsize(FORMATS[kind])
+    if value_format := column_type(kind).format:
+        size = count * struct.calcsize(value_format)
         values, out_ptr = _allocate(size)
         check(cells.fixed(index, level, out_ptr, size))
-        return Column(field, states, values.cast(FORMATS[kind]), offsets)
+        return Column(field, states, values.cast(value_format), offsets)
     if kind not in (Type.STRING, Type.BYTES):
         raise UnsupportedError(
             f"column {field.name} has type {field.type_name}, which this version cannot read"
@@ -174,3 +151,11 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
     check(cells.varlen(index, level, out_ptr, count + 1, data, length[0], length))
     offsets[level] = ends.cast("Q")
     return Column(field, states, values, offsets)
+
+
+def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:
+    """Copy a column out of a native batch."""
+    functions = lib.nx_batch_states, lib.nx_batch_fixed, lib.nx_batch_varlen, lib.nx_batch_offsets
+    return read_column(
+        Cells(*(partial(function, batch) for function in functions)), index, field, rows
+    )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from datetime import datetime, timedelta
 from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
+from nervix_ffi._data.column_types import COLUMN_TYPES
 from nervix_ffi._data.models import (
     Hint,
     computed_hints,
@@ -18,7 +18,6 @@ from nervix_ffi._data.models import (
 from nervix_ffi._native.lexer import fold_name, tokenize
 from nervix_ffi._native.library import ffi
 from nervix_ffi._native.marshal import NULL
-from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import InvalidArgumentError
 
@@ -149,15 +148,6 @@ class FieldParser:
         return InvalidArgumentError(f"invalid field list: expected {expected}, found {found}")
 
 
-#: Field types by Arrow format string.
-_ARROW = {"C": Type.U8, "S": Type.U16, "I": Type.U32, "L": Type.U64}
-_ARROW |= {"c": Type.I8, "s": Type.I16, "i": Type.I32, "l": Type.I64}
-_ARROW |= {"f": Type.F32, "g": Type.F64, "b": Type.BOOL, "u": Type.STRING, "z": Type.BYTES}
-_ARROW |= {"U": Type.STRING, "vu": Type.STRING, "Z": Type.BYTES, "vz": Type.BYTES}
-#: Matched by two-character prefix. Sending these needs ``cast``, except for nanosecond times.
-_ARROW |= {"ts": Type.DATETIME, "td": Type.DATETIME, "tD": Type.DURATION, "tt": Type.STRING}
-_ARROW |= {"d:": Type.STRING, "w:": Type.BYTES, "e": Type.F32}
-
 _NULLABLE = 2
 
 
@@ -173,8 +163,8 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
     if schema.dictionary != NULL:
         schema = schema.dictionary
     code = ffi.string(schema.format).decode("utf-8")
-    if code[:2] in _ARROW:
-        yield Level(_ARROW[code[:2]])
+    if scalars := [scalar for scalar, kind in COLUMN_TYPES.items() if code[:2] in kind.arrow]:
+        yield Level(scalars[0])
     elif code in ("+l", "+L", "+vl", "+vL"):
         yield Level(Type.LIST)
         yield from _arrow_type(schema.children[0], name)
@@ -184,19 +174,6 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
     else:
         problem = "is nested" if code.startswith("+") else "has no matching field type"
         raise InvalidArgumentError(f"field {name} {problem}; convert it, or write the fields out")
-
-
-_TYPE_NAMES = {
-    bool: "BOOL",
-    int: "I64",
-    float: "F64",
-    str: "STRING",
-    bytes: "BYTES",
-    datetime: "DATETIME",
-    timedelta: "DURATION",
-    Timestamp: "DATETIME",
-    Duration: "DURATION",
-}
 
 
 def model_fields(model: type) -> tuple[Field, ...]:
@@ -224,6 +201,7 @@ def _type_name(hint: Hint) -> str:
         return hint.type_name
     if hint.element is not None and not hint.element.nullable:
         return f"VEC<{_type_name(hint.element)}>"
-    if hint.kind not in tuple(_TYPE_NAMES):
-        raise ValueError('no field type matches; name one, as in Annotated[Decimal, "STRING"]')
-    return _TYPE_NAMES[hint.kind]
+    for scalar, kind in COLUMN_TYPES.items():
+        if hint.kind in kind.annotations:
+            return Type(scalar).name
+    raise ValueError('no field type matches; name one, as in Annotated[Decimal, "STRING"]')

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+import sys
 from collections.abc import Callable, Sequence
-from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, TypeAlias, overload
+from typing import Any, NamedTuple, Protocol, TypeAlias, overload
 
+from nervix_ffi._capi import zip_cells
+from nervix_ffi._data.column import Column, check_unique
+from nervix_ffi._data.column_types import column_type
 from nervix_ffi._data.fields import Field, Level
 from nervix_ffi._data.models import (
     END_OF_ITERATION,
@@ -21,25 +24,9 @@ from nervix_ffi._data.models import (
     omissible_keys,
     pydantic_fields,
 )
-from nervix_ffi._util.times import Duration, Timestamp
-from nervix_ffi.enums import Type
 from nervix_ffi.errors import DataError, TypeMismatchError
 
 Converter: TypeAlias = Callable[[Any], Any] | None
-
-#: The annotations that each field type can be read as. Integer types are read as ``int``.
-_READ_AS: dict[Type | int, dict[type, Converter]] = {
-    Type.BOOL: {bool: None},
-    Type.F32: {float: None},
-    Type.F64: {float: None},
-    Type.STRING: {str: None, Decimal: Decimal},
-    Type.BYTES: {bytes: None},
-    Type.DATETIME: {Timestamp: None, datetime: Timestamp.to_datetime, int: None},
-    Type.DURATION: {Duration: None, timedelta: Duration.to_timedelta, int: None},
-}
-
-#: Stands for the result of a default factory. Any value but the received one may be that default.
-_VARYING = object()
 
 
 class RowContainer:
@@ -65,7 +52,7 @@ class RowContainer:
 
         Raises:
             TypeMismatchError: The model does not match the schema, or two fields share a name.
-            DataError: The model refuses a value, or replaces it with its default.
+            DataError: The model refuses a value.
         """
         return self._read_rows(model, datetimes)
 
@@ -73,11 +60,40 @@ class RowContainer:
         return []
 
 
+class _Columns(Protocol):
+    def __len__(self) -> int: ...
+
+    def column(self, column: int) -> Column: ...
+
+
+class ModelReader(NamedTuple):
+    """The plan for reading rows of one schema as one model.
+
+    Attributes:
+        sources: For each attribute, the index of its column and whether times are read as the
+            classes of the standard library.
+        build: Makes an instance from an item of ``read_values``, which it may change.
+    """
+
+    sources: dict[str, tuple[int, bool]]
+    build: Callable[[dict[str, Any]], Any]
+
+    def read_values(self, rows: _Columns) -> list[dict[str, Any]]:
+        """Return the values of each row, by attribute."""
+        columns = tuple(
+            rows.column(index).to_list(datetimes=datetimes)
+            for index, datetimes in self.sources.values()
+        )
+        return zip_cells(tuple(self.sources), columns, len(rows))
+
+    def read(self, rows: _Columns) -> list[Any]:
+        """Return an instance for each row."""
+        return list(map(self.build, self.read_values(rows)))
+
+
 @lru_cache(maxsize=256)
-def model_reader(
-    model: Any, fields: tuple[Field, ...], redacted: bool
-) -> Callable[[dict[str, Any]], Any]:
-    """Check a model against a schema, and return a function from a plain row to an instance.
+def model_reader(model: Any, fields: tuple[Field, ...], redacted: bool) -> ModelReader:
+    """Check a model against a schema, and return its reader.
 
     Args:
         model: The model class.
@@ -87,9 +103,10 @@ def model_reader(
     Raises:
         TypeMismatchError: The model cannot hold every row of the schema.
     """
+    check_unique([field.name for field in fields])
     by_name = {field.name.lower(): field for field in fields}
     hints = model_hints(model)
-    sources: dict[str, str] = {}
+    sources: dict[str, tuple[int, bool]] = {}
     converters: dict[str, Callable[[Any], Any]] = {}
     absent_if_null = [name for name in omissible_keys(model) if not hints[name].nullable]
     for name in _unreachable_names(model, hints):
@@ -101,7 +118,7 @@ def model_reader(
             if name in excluded_names(model) and not pydantic_fields(model)[name].is_required():
                 continue
             raise _mismatch(model, name, f"the schema has no such field ({', '.join(by_name)})")
-        sources[name] = field.name
+        sources[sys.intern(name)] = fields.index(field), _wants_datetimes(hint, field)
         if redacted and field.sensitive:
             if not hint.redactable:
                 reason = "subscriptions redact this field; remove it or add | Redacted"
@@ -116,41 +133,29 @@ def model_reader(
         if converter is not None:
             converters[name] = converter
     construct = _find_constructor(model, list(sources))
-    defaults = {name: value for name, value in _find_defaults(model).items() if name in sources}
 
-    def read(row: dict[str, Any]) -> Any:
-        values = {name: row[source] for name, source in sources.items()}
+    def convert_and_construct(values: dict[str, Any]) -> Any:
         for name in absent_if_null:
             if values[name] is None:
                 del values[name]
+        for name, convert in converters.items():
+            try:
+                if values.get(name) is not None:
+                    values[name] = convert(values[name])
+            except (ValueError, ArithmeticError):  # Its message would show the value.
+                reason = f"{model.__name__} refuses the value"
+                raise DataError(reason, column=by_name[name.lower()].name) from None
+        return construct(values)
+
+    create = convert_and_construct if converters or absent_if_null else construct
+
+    def build(values: dict[str, Any]) -> Any:
         try:
-            for name, convert in converters.items():
-                try:
-                    if values.get(name) is not None:
-                        values[name] = convert(values[name])
-                except (ValueError, ArithmeticError):  # Its message would show the value.
-                    reason = f"{model.__name__} refuses the value"
-                    raise DataError(reason, column=sources[name]) from None
-            instance = construct(values)
-            # A constructor or a validator can drop a value in ways that cannot be foreseen.
-            for name, default in defaults.items():
-                actual = getattr(instance, name, default)
-                if (default is _VARYING or _is_equal(actual, default)) and not (
-                    _is_equal(actual, values[name]) or _is_equal(actual, row[sources[name]])
-                ):
-                    raise _replaced(model, sources[name])
+            return create(values)
         except END_OF_ITERATION as error:
             raise DataError(f"{model.__name__} raised {type(error).__name__}") from error
-        return instance
 
-    return read
-
-
-def _is_equal(first: Any, second: Any) -> bool:
-    try:
-        return bool(first == second or (first != first and second != second))  # NaN
-    except (ValueError, TypeError):  # A constructor has made it a numpy array or pandas.NA.
-        return False
+    return ModelReader(sources, build)
 
 
 def _mismatch(model: type, name: str, reason: str) -> TypeMismatchError:
@@ -159,50 +164,39 @@ def _mismatch(model: type, name: str, reason: str) -> TypeMismatchError:
     return error
 
 
-def _replaced(model: type, column: str) -> DataError:
-    return DataError(
-        f"{model.__name__} has its default in place of the value; check its constructor, "
-        "validators and aliases",
-        column=column,
-    )
-
-
 def _unreachable_names(model: Any, hints: dict[str, Hint]) -> list[str]:
     """Return annotated names that are not fields: InitVars, and those of a plain subclass."""
-    return [
+    if is_pydantic(model):
+        return []
+    fields = dataclasses.fields(model) if hasattr(model, "__dataclass_fields__") else ()
+    return [field.name for field in fields if getattr(field.default, "init_var", None) is True] + [
         name
-        for base in (() if is_pydantic(model) else model.__mro__)
+        for base in model.__mro__
         for name, annotation in inspect.get_annotations(base).items()
         if name not in hints and "ClassVar" not in str(annotation)
     ]
 
 
-def _find_defaults(model: Any) -> dict[str, Any]:
-    """Return the default of each attribute that has one."""
-    fields = dataclasses.fields(model) if dataclasses.is_dataclass(model) else ()
-    given: dict[str, Any] = {field.name: field for field in fields}
-    given |= {name: info for name, info in pydantic_fields(model).items() if not info.is_required()}
-    defaults = dict(getattr(model, "_field_defaults", {}))
-    for name, info in given.items():
-        if info.default_factory in (list, tuple, str, bytes, int, float, bool):
-            defaults[name] = info.default_factory()
-        elif info.default_factory in (None, dataclasses.MISSING):
-            defaults[name] = info.default
-        else:
-            defaults[name] = _VARYING
-    return {name: value for name, value in defaults.items() if value is not dataclasses.MISSING}
+def _wants_datetimes(hint: Hint, field: Field) -> bool:
+    while hint.element is not None:
+        hint = hint.element
+    time = column_type(field.levels[-1].type).time
+    return time is not None and hint.kind is time.standard
 
 
 def _find_converter(hint: Hint, levels: Sequence[Level]) -> Converter:
     if hint.kind is object:
         return None
-    choices = {list: None} if len(levels) > 1 else _READ_AS.get(levels[0].type, {int: None})
-    if hint.kind not in tuple(choices):
-        expected = " or ".join(kind.__name__ for kind in choices)
+    kind = column_type(levels[0].type)
+    choices = kind.annotations + kind.read_as
+    if hint.kind not in choices:
+        expected = " or ".join(choice.__name__ for choice in choices)
         raise TypeError(f"annotate {Field('', tuple(levels)).type_name} as {expected}")
     if hint.element is not None and (convert := _find_converter(hint.element, levels[1:])):
         return lambda items: (hint.wrapper or list)([convert(item) for item in items])
-    return choices[hint.kind] or hint.wrapper
+    if hint.kind is Decimal:
+        return lambda text: (hint.wrapper or Decimal)(Decimal(text))
+    return hint.wrapper  # type: ignore[no-any-return]
 
 
 def _find_constructor(model: Any, names: list[str]) -> Callable[[dict[str, Any]], Any]:
@@ -211,18 +205,16 @@ def _find_constructor(model: Any, names: list[str]) -> Callable[[dict[str, Any]]
     # A standard dataclass inherits the validator of a pydantic one, but does not use it.
     decorated = (vars(base) for base in model.__mro__ if "__dataclass_fields__" in vars(base))
     validated = is_pydantic(model) or "__pydantic_validator__" in next(decorated, ())
-    paths = _find_paths(model, [name for name in names if name not in late]) if validated else {}
+    early = [name for name in names if name not in late]
+    create = _find_validator(model, early) if validated else lambda values: model(**values)
 
     def construct(values: dict[str, Any]) -> Any:
-        if validated:
-            instance = _validate(model, paths, values)
-        else:
-            instance = model(**{name: value for name, value in values.items() if name not in late})
+        instance = create({name: values[name] for name in early})
         for name in late:
             object.__setattr__(instance, name, values[name])
         return instance
 
-    return construct if late or validated else lambda values: model(**values)
+    return construct if late else create
 
 
 def _find_paths(model: Any, names: list[str]) -> dict[str, tuple[str | int, ...]]:
@@ -245,26 +237,44 @@ def _find_paths(model: Any, names: list[str]) -> dict[str, tuple[str | int, ...]
     return paths
 
 
-def _validate(model: Any, paths: dict[str, tuple[str | int, ...]], values: dict[str, Any]) -> Any:
+def _nest(paths: dict[str, tuple[str | int, ...]], values: dict[str, Any]) -> dict[Any, Any]:
     data: dict[str | int, Any] = {}
     for name, (*parents, key) in paths.items():
         target = data
         for parent in parents:
             target = target.setdefault(parent, {})
         target[key] = values[name]
-    # A dataclass is validated as in its __init__, which also suits strict mode.
-    blank = None if is_pydantic(model) else model.__new__(model)
-    try:
-        instance = model.__pydantic_validator__.validate_python(data, self_instance=blank)
-    except ValueError as error:
-        # pydantic's message shows the input, which may be sensitive.
-        first = error.errors()[0]  # type: ignore[attr-defined]
-    else:
-        given = getattr(instance, "__pydantic_fields_set__", paths)
-        for name in paths:
-            if name not in given:
-                raise _replaced(model, name.lower())
-        return instance
-    blamed = (name for name, path in paths.items() if first["loc"][: len(path)] in (path, (name,)))
-    column = next(blamed, "").lower() or None
-    raise DataError(f"{model.__name__} refuses the value: {first['type']}", column=column)
+    return data
+
+
+def _find_validator(model: Any, names: list[str]) -> Callable[[dict[str, Any]], Any]:
+    paths = _find_paths(model, names)
+    has_aliases = any(path != (name,) for name, path in paths.items())
+    is_dataclass = not is_pydantic(model)
+    expected = set(names)
+
+    def validate(values: dict[str, Any]) -> Any:
+        data = _nest(paths, values) if has_aliases else values
+        validator = model.__pydantic_validator__
+        try:
+            if is_dataclass:  # As in its __init__, which also suits strict mode.
+                return validator.validate_python(data, self_instance=model.__new__(model))
+            instance = validator.validate_python(data)
+        except ValueError as error:
+            # pydantic's message shows the input, which may be sensitive.
+            first = error.errors()[0]  # type: ignore[attr-defined]
+        else:
+            given = getattr(instance, "__pydantic_fields_set__", expected)
+            if expected <= given:
+                return instance
+            raise DataError(
+                f"{model.__name__} has its default in place of the value; check its constructor, "
+                "validators and aliases",
+                column=next(name for name in names if name not in given).lower(),
+            )
+        place = first["loc"]
+        blamed = (name for name, path in paths.items() if place[: len(path)] in (path, (name,)))
+        column = next(blamed, "").lower() or None
+        raise DataError(f"{model.__name__} refuses the value: {first['type']}", column=column)
+
+    return validate

@@ -110,12 +110,14 @@ def _attribute_names(model: Any) -> tuple[str, ...] | None:
 
 
 @lru_cache(maxsize=256)
-def _sent_names(model: Any) -> tuple[str, ...] | None:
+def find_layout(model: Any) -> tuple[tuple[str, ...], bool] | None:
+    """Return the attributes that a model sends, and whether an instance may have extra ones."""
     names = _attribute_names(model)
     if names is None:
         return None
     included = (name for name in names if name not in excluded_names(model))
-    return (*included, *_computed_fields(model))
+    sent = tuple(sys.intern(str.__str__(name)) for name in (*included, *_computed_fields(model)))
+    return sent, hasattr(model, "__pydantic_extra__")
 
 
 def as_dict(row: Any) -> dict[Any, Any] | None:
@@ -123,14 +125,15 @@ def as_dict(row: Any) -> dict[Any, Any] | None:
     model: Any = type(row)
     if model is dict:
         return row  # type: ignore[no-any-return]
-    names = _sent_names(model)
+    layout = find_layout(model)
     try:
-        if names is None:
+        if layout is None:
             return dict(row) if isinstance(row, Mapping) else None
+        names, may_have_extra = layout
         values = {name: getattr(row, name) for name in names}
     except END_OF_ITERATION as error:
         raise DataError(f"{model.__name__} raised {type(error).__name__}") from error
-    if extra := getattr(row, "__pydantic_extra__", None):
+    if may_have_extra and (extra := getattr(row, "__pydantic_extra__", None)):
         values.update(extra)
     return values
 
@@ -138,14 +141,6 @@ def as_dict(row: Any) -> dict[Any, Any] | None:
 def is_secret(value: object) -> bool:
     """Return whether a value is a secret, such as pydantic's SecretStr."""
     return hasattr(type(value), "get_secret_value")
-
-
-def unwrap(value: Any) -> Any:
-    """Return the plain value of an Enum member or a UUID."""
-    if isinstance(value, Enum):
-        return value.value
-    uuid = getattr(sys.modules.get("uuid"), "UUID", None)
-    return uuid.__str__(value) if uuid and isinstance(value, uuid) else value
 
 
 def model_hints(model: Any) -> dict[str, Hint]:

@@ -10,8 +10,7 @@ from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
-from nervix_ffi._data.models import as_dict
-from nervix_ffi._data.rows import snapshot
+from nervix_ffi._data.packer import RowCopies, RowPacker
 from nervix_ffi._load.tables import read_table
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.waker import Waiters
@@ -30,7 +29,10 @@ class BatchReader:
     whatever it has yielded is converted in that thread, so a slow source's rows are not held back.
     """
 
-    def __init__(self, source: object, split: Callable[..., Iterator[tuple[int, Batch]]]) -> None:
+    def __init__(
+        self, source: object, split: Callable[..., Iterator[tuple[int, Batch]]], packer: RowPacker
+    ) -> None:
+        self._packer = packer
         self._split = split
         self._thread = ThreadPoolExecutor(1, "nervix-load")
         self._context = contextvars.copy_context()
@@ -123,18 +125,18 @@ class BatchReader:
         start = self.position
         self.position += len(items) + (0 if table is None else len(table))
         if items:
-            yield from self._split(items, start=start)
+            yield from self._split(RowCopies(items), start=start)
         if table is not None:
             yield from self._split(table, start=start + len(items))
 
     async def _fill(self, source: AsyncIterable[object]) -> None:
         try:
             async for item in source:
-                row = as_dict(item)
+                row = self._packer.pack(item)
                 is_table = row is None
                 if is_table and not is_arrow(item):  # Its rows could not be numbered.
                     raise TypeError(f"yield rows or tables, not {type(item).__name__}")
-                self._items.append(item if is_table else snapshot(row))
+                self._items.append(item if is_table else row)
                 self._filled.set()
                 if is_table or len(self._items) >= MAX_BUFFERED_ROWS:
                     self._emptied.clear()

@@ -18,8 +18,8 @@ from nervix_ffi._data.convert import (
     relocate,
 )
 from nervix_ffi._data.models import as_dict
+from nervix_ffi._data.packer import RowCopies, RowCopy, RowPacker
 from nervix_ffi._data.pandas import unwrap_frame
-from nervix_ffi._data.rows import Row, convert_rows, snapshot
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._load.cursors import is_cursor, read_cursor
 from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options
@@ -122,6 +122,7 @@ class _Splitter:
         self._options = options
         self._core_options = to_core_options(options, cast)
         self._core_options["max_bytes"] = BUDGET_BATCHES * grant.max_batch_bytes
+        self._packer = RowPacker(schema, self._core_options)
         self._seen = seen
         self._errors = errors
         self._skip = deque(skip)
@@ -138,7 +139,9 @@ class _Splitter:
 
     def _split(self, source: Any, *, is_whole_source: bool = False) -> Batches:
         source = unwrap_frame(source)
-        if is_file(source):
+        if isinstance(source, RowCopies):
+            yield from self._split_rows(source)
+        elif is_file(source):
             yield from self._split_files([source], is_whole_source)
         elif is_table(source):
             check_applicable(self._options, None)
@@ -157,8 +160,6 @@ class _Splitter:
         elif isinstance(source, (list, tuple, set)) and all(map(is_file, source)):
             paths = sorted(source, key=str) if isinstance(source, set) else source
             yield from self._split_files(paths, is_whole_source)
-        elif isinstance(source, list) and set(map(type, source)) == {dict}:
-            yield from self._split_rows(source)
         else:
             yield from self._split_items(iter(source))
 
@@ -166,15 +167,15 @@ class _Splitter:
         """Split an iterator in which runs of rows may alternate with tables and files."""
         exhausted = False
         while not exhausted:
-            rows: list[Row] = []
+            rows: list[RowCopy] = []
             others = []
             failure = None
             try:
                 for item in items:
-                    if (row := as_dict(item)) is None:
+                    if (row := self._packer.pack(item)) is None:
                         others.append(item)
                         break
-                    rows.append(snapshot(row))
+                    rows.append(row)
                     if len(rows) >= self._batch_rows:
                         break
                 else:
@@ -192,7 +193,7 @@ class _Splitter:
                     self._seen.add_iterator(item)
                 yield from self._split(item)
 
-    def _split_rows(self, rows: list[Row]) -> Batches:
+    def _split_rows(self, rows: list[RowCopy]) -> Batches:
         if rows:
             check_applicable(self._options, None)
         return self._split_part(rows, self._core_options)
@@ -246,7 +247,7 @@ class _Splitter:
     def _split_part(
         self, part: Any, options: CoreOptions, file: str | None = None, origin: int = 0
     ) -> Batches:
-        """Split a list of dicts or a record batch. Errors count rows from ``origin``."""
+        """Split a list of copied rows or a record batch. Errors count rows from ``origin``."""
         start = self._position
         while (offset := self._position - start) < len(part):
             limit, skipped = self._next_run()
@@ -265,8 +266,10 @@ class _Splitter:
             self._position += count
 
     def _convert(self, rows: Any, options: CoreOptions) -> Batch:
-        convert = convert_rows if isinstance(rows, list) else convert_arrow
-        batch = Batch(self._schema, convert(self._schema, rows, options))
+        if isinstance(rows, list):
+            batch = Batch(self._schema, self._packer.join(rows))
+        else:
+            batch = Batch(self._schema, convert_arrow(self._schema, rows, options))
         if len(batch) == 1 and len(batch.ipc) > self._max_bytes:
             raise DataError(self._too_large, row=0)
         return batch

@@ -9,8 +9,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from nervix_ffi._data.packer import RowPacker
 from nervix_ffi._load.batches import collect_errors, count_rows, is_single_pass, iter_batches
-from nervix_ffi._load.options import ReadOptions
+from nervix_ffi._load.options import ReadOptions, to_core_options
 from nervix_ffi._load.result import LoadRecord, LoadResult, Resend, attach_result, unstarted_result
 from nervix_ffi._load.sync_reader import BatchReader
 from nervix_ffi._native import shutdown
@@ -170,7 +171,7 @@ def _open_source(
 ) -> BatchReader:
     split = partial(iter_batches, schema=producer.schema, grant=producer.grant, options=options)
     split = partial(split, cast=cast, skip=record.skip, seen=record.source, errors=errors)
-    return BatchReader(source, split)
+    return BatchReader(source, split, RowPacker(producer.schema, to_core_options(options, cast)))
 
 
 def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:

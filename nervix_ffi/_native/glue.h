@@ -39,15 +39,4 @@ struct nervix_arrow_table {
   struct ArrowArray *array;
 };
 
-/* The addresses of the functions that create the types in owner.c and row_iterator.c. */
-void *nervix_owner_setup(void);
-void *nervix_rows_setup(void);
-
-/* The addresses of the functions in cells.c. */
-void *nervix_cells_pack(void);
-void *nervix_cells_split(void);
-void *nervix_cells_mask(void);
-void *nervix_cells_zip(void);
-/* The address of the function in packer.c. */
-void *nervix_packer_new(void);
 void nervix_arrow_stream(struct ArrowArrayStream *stream, struct nervix_arrow_table *table);

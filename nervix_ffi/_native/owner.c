@@ -1,13 +1,6 @@
 /* The types behind owner.py, which explains them. They are written in C because a deallocator
  * cannot be interrupted, and because only C can hide an object from the cycle collector. */
 
-#include <Python.h>
-#include <stddef.h>
-#include <structmember.h>
-
-/* ffi.new and ffi.gc, and the suffix that turns a C type into that of its out-parameter. */
-static PyObject *owner_ffi_new, *owner_ffi_gc, *owner_suffix;
-
 static void owner_free_instance(PyObject *self) {
   PyTypeObject *type = Py_TYPE(self);
   PyObject_Free(self);
@@ -24,9 +17,9 @@ static PyObject *owner_new(PyTypeObject *type, PyObject *arguments, PyObject *ke
   PyObject *c_type, *release;
   (void)keywords;
   if (!PyArg_UnpackTuple(arguments, "Owner", 2, 2, &c_type, &release)) return NULL;
-  PyObject *out_type = PyUnicode_Concat(c_type, owner_suffix);
+  PyObject *out_type = PyUnicode_Concat(c_type, names.out_suffix);
   if (out_type == NULL) return NULL;
-  PyObject *address = PyObject_CallFunctionObjArgs(owner_ffi_new, out_type, NULL);
+  PyObject *address = PyObject_CallFunctionObjArgs(ffi_new, out_type, NULL);
   Py_DECREF(out_type);
   if (address == NULL) return NULL;
   nervix_owner *owner = (nervix_owner *)PyType_GenericAlloc(type, 0);
@@ -76,7 +69,7 @@ static PyObject *owner_pointer(PyObject *self, void *closure) {
   (void)closure;
   PyObject *raw = owner_raw_pointer(self);
   if (raw == NULL) return NULL;
-  PyObject *pointer = PyObject_CallFunctionObjArgs(owner_ffi_gc, raw, self, NULL);
+  PyObject *pointer = PyObject_CallFunctionObjArgs(ffi_gc, raw, self, NULL);
   Py_DECREF(raw);
   /* The collector would drop that reference while other finalizers can still use the pointer. */
   if (pointer != NULL && PyObject_GC_IsTracked(pointer)) PyObject_GC_UnTrack(pointer);
@@ -169,12 +162,13 @@ static PyType_Spec memory_spec = {"nervix_ffi._native.owner.Memory", sizeof(nerv
                                   Py_TPFLAGS_DEFAULT | Py_TPFLAGS_DISALLOW_INSTANTIATION,
                                   memory_slots};
 
-static PyObject *memory_view(PyObject *type, PyObject *arguments) {
+static PyObject *memory_view(PyObject *module, PyObject *arguments) {
+  (void)module;
   PyObject *pointer;
   unsigned long long address;
   Py_ssize_t length;
   if (!PyArg_ParseTuple(arguments, "KnO", &address, &length, &pointer)) return NULL;
-  nervix_memory *memory = (nervix_memory *)PyType_GenericAlloc((PyTypeObject *)type, 0);
+  nervix_memory *memory = (nervix_memory *)PyType_GenericAlloc((PyTypeObject *)memory_type, 0);
   if (memory == NULL) return NULL;
   Py_INCREF(pointer);
   memory->pointer = pointer;
@@ -214,21 +208,11 @@ static PyObject *capsule_pair(PyObject *self, PyObject *unused) {
   return Py_BuildValue("NN", schema, array);
 }
 
-static PyMethodDef memory_view_def = {"view", memory_view, METH_VARARGS, NULL};
-static PyMethodDef capsule_pair_def = {"new_arrow_capsules", capsule_pair, METH_NOARGS, NULL};
-
-/* Returns the Owner type and the two functions. */
-static PyObject *owner_setup(PyObject *ffi) {
-  if ((owner_ffi_new = PyObject_GetAttrString(ffi, "new")) == NULL) return NULL;
-  if ((owner_ffi_gc = PyObject_GetAttrString(ffi, "gc")) == NULL) return NULL;
-  if ((owner_suffix = PyUnicode_FromString(" **")) == NULL) return NULL;
-  PyObject *memory = PyType_FromSpec(&memory_spec);
-  if (memory == NULL) return NULL;
-  PyObject *result =
-      Py_BuildValue("NNN", PyType_FromSpec(&owner_spec), PyCFunction_New(&memory_view_def, memory),
-                    PyCFunction_New(&capsule_pair_def, NULL));
-  Py_DECREF(memory);
-  return result;
+static PyObject *capsule_address(PyObject *module, PyObject *arguments) {
+  (void)module;
+  PyObject *capsule;
+  const char *name;
+  if (!PyArg_ParseTuple(arguments, "Oy", &capsule, &name)) return NULL;
+  void *pointer = PyCapsule_GetPointer(capsule, name);
+  return pointer == NULL ? NULL : PyLong_FromVoidPtr(pointer);
 }
-
-void *nervix_owner_setup(void) { return (void *)owner_setup; }

@@ -21,14 +21,16 @@ the same pattern: the capsules exist first, and the library writes into them.
 
 from __future__ import annotations
 
-import ctypes
 from collections.abc import Callable
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING
 
+from nervix_ffi._capi import Owner, bind, new_arrow_capsules, view
 from nervix_ffi._native.library import compiled, ffi
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
+
+__all__ = ["Owner", "Release", "address_of", "adopt", "borrow", "new_arrow_capsules"]
 
 #: A native destructor. It must not refer to the owner, because that cycle is never collected.
 Release = Callable[["CData"], object]
@@ -39,35 +41,8 @@ def address_of(pointer: CData) -> int:
     return int(ffi.cast("uintptr_t", pointer))
 
 
-_setup = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object)(
-    address_of(compiled.nervix_owner_setup())
-)
-
-#: Return an empty "arrow_schema" capsule and an empty "arrow_array" capsule.
-new_arrow_capsules: Callable[[], tuple[object, object]]
-_view: Callable[[int, int, CData], memoryview]
-_Owner, _view, new_arrow_capsules = _setup(ffi)
-
-if TYPE_CHECKING:
-
-    @final
-    class Owner:
-        """The one owner of a native object (B-2), from ``owner.c``. It is false while empty."""
-
-        def __init__(self, c_type: str, release: Release, /) -> None: ...
-
-        def __bool__(self) -> bool: ...
-
-        @property
-        def address(self) -> CData:
-            """The out-parameter that receives the object. Pass it only while the owner is empty."""
-
-        @property
-        def pointer(self) -> CData:
-            """A new pointer that keeps the owner alive. It equals NULL if the owner is empty."""
-
-else:
-    Owner = _Owner
+_CALLED = b"nxx_writer_append", b"nxx_subscription_position", b"nxx_subscription_advance"
+bind(ffi.new, ffi.gc, *(address_of(compiled.nervix_slot(name)) for name in _CALLED))
 
 
 def adopt(pointer: CData, release: Release) -> CData:
@@ -82,4 +57,4 @@ def adopt(pointer: CData, release: Release) -> CData:
 
 def borrow(data: CData, length: int, pointer: CData) -> memoryview:
     """Return a read-only view of memory inside the object at ``pointer``, kept alive (B-3)."""
-    return _view(address_of(data), length, pointer) if length else memoryview(b"")
+    return view(address_of(data), length, pointer) if length else memoryview(b"")

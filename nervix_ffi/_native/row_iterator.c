@@ -43,7 +43,7 @@ static PyObject *rows_remove(PyObject *decoded, uint64_t position) {
 
 /* Takes the first unread row. Returns None if it is not decoded or another thread took it. */
 static PyObject *rows_take(nervix_rows *rows, PyObject *decoded) {
-  uint64_t position = nxx_subscription_position(rows->subscription);
+  uint64_t position = (*core.position)(rows->subscription);
   PyObject *row = rows_remove(decoded, position);
   if (row == NULL || row == Py_None) return row;
   PyObject *to_model = PyTuple_GetItem(decoded, 2);
@@ -54,7 +54,7 @@ static PyObject *rows_take(nervix_rows *rows, PyObject *decoded) {
     /* An interrupted row stays unread. A row that the model refuses must not block the others. */
     if (row == NULL && !PyErr_ExceptionMatches(PyExc_Exception)) return NULL;
   }
-  if (nxx_subscription_advance(rows->subscription, position, 1) || row == NULL) return row;
+  if ((*core.advance)(rows->subscription, position, 1) || row == NULL) return row;
   Py_DECREF(row);
   return Py_BuildValue("");
 }
@@ -86,11 +86,12 @@ static PyType_Spec rows_spec = {
     "nervix_ffi._native.row_iterator.RowIterator", sizeof(nervix_rows), 0,
     Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION, rows_slots};
 
-static PyObject *rows_new(PyObject *type, PyObject *arguments) {
+static PyObject *rows_new(PyObject *module, PyObject *arguments) {
+  (void)module;
   unsigned long long address;
   PyObject *pointer, *decode;
   if (!PyArg_ParseTuple(arguments, "KOO", &address, &pointer, &decode)) return NULL;
-  nervix_rows *rows = (nervix_rows *)PyType_GenericAlloc((PyTypeObject *)type, 0);
+  nervix_rows *rows = (nervix_rows *)PyType_GenericAlloc((PyTypeObject *)rows_type, 0);
   if (rows == NULL) return NULL;
   Py_INCREF(pointer);
   Py_INCREF(decode);
@@ -100,15 +101,3 @@ static PyObject *rows_new(PyObject *type, PyObject *arguments) {
   if ((rows->latest = Py_BuildValue("[O]", Py_None)) == NULL) Py_CLEAR(rows);
   return (PyObject *)rows;
 }
-
-static PyMethodDef rows_new_def = {"new_row_iterator", rows_new, METH_VARARGS, NULL};
-
-/* Returns the function that creates an iterator. */
-static PyObject *rows_setup(void) {
-  PyObject *type = PyType_FromSpec(&rows_spec);
-  PyObject *function = type == NULL ? NULL : PyCFunction_New(&rows_new_def, type);
-  Py_XDECREF(type);
-  return function;
-}
-
-void *nervix_rows_setup(void) { return (void *)rows_setup; }

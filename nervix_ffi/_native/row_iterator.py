@@ -6,18 +6,15 @@ the iterators need no lock and mix freely with other ways of reading.
 
 from __future__ import annotations
 
-import ctypes
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from nervix_ffi._native.library import compiled
+from nervix_ffi._capi import new_row_iterator
 from nervix_ffi._native.owner import address_of
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
-
-_new_iterator = ctypes.PYFUNCTYPE(ctypes.py_object)(address_of(compiled.nervix_rows_setup()))()
 
 
 class DecodedRows(NamedTuple):
@@ -44,8 +41,7 @@ def iterate_rows(subscription: CData, decode: Callable[[], DecodedRows | None]) 
 
     Unlike a generator, the iterator survives an exception.
     """
-    iterator: Iterator[Any] = _new_iterator(address_of(subscription), subscription, decode)
-    return iterator
+    return new_row_iterator(address_of(subscription), subscription, decode)
 
 
 class AsyncRowIterator(AsyncIterator[Any]):

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from nervix_ffi._data import arrow
 from nervix_ffi._data.arrow import ArrowRows
-from nervix_ffi._data.batch import Batch, read_batch_column
-from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.column import Cells, Column, read_batch_column, read_column, to_dicts
 from nervix_ffi._data.html import rows_to_html
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.schema import Schema, read_schema
@@ -205,7 +205,7 @@ class Rows(Event):
 
     def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
         if model is not None:
-            return list(map(model_reader(model, self.schema.fields, True), self.rows()))
+            return model_reader(model, self.schema.fields, True).read(self)
         return self._dicts(Part.ROWS, datetimes)
 
     def column(self, column: int | str, part: Part = Part.ROWS) -> Column:

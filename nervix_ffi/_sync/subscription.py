@@ -246,8 +246,11 @@ class Subscription(Stream[Event]):
             if cached and cached[:2] == (model, datetimes) and cached[2].has_row(position):
                 return cached[2]
             if (batch := self._peek_rows(position, MAX_DECODED_ROWS)) is not None:
-                to_model = None if model is None else model_reader(model, batch.schema.fields, True)
-                decoded = DecodedRows(position, batch.rows(datetimes=datetimes), to_model)
+                if model is None:
+                    decoded = DecodedRows(position, batch.rows(datetimes=datetimes), None)
+                else:
+                    reader = model_reader(model, batch.schema.fields, True)
+                    decoded = DecodedRows(position, reader.read_values(batch), reader.build)
                 self._decoded = (model, datetimes, decoded)
                 return decoded
             event = self._peek(position)

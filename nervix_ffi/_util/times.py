@@ -14,6 +14,22 @@ _MICROSECOND = timedelta(microseconds=1)
 _DAY_NS = 86_400 * 10**9
 
 
+def _ordering(name: str, kind: str) -> Callable[[int, float | datetime | timedelta], bool]:
+    """Extend a comparison of ``int`` to the values that ``measure_time`` reports as ``kind``."""
+    compare_integers = getattr(int, name)
+
+    def compare(self: int, other: object) -> Any:
+        if not isinstance(other, int):
+            measured, nanoseconds = measure_time(other)
+            if measured == "local_timestamp" and kind == "timestamp":
+                raise TypeError("cannot compare a Timestamp with a datetime that has no zone")
+            if measured == kind:
+                other = nanoseconds
+        return compare_integers(self, other)
+
+    return compare
+
+
 @final
 class Duration(int):
     """A DURATION value: an ``int`` that counts nanoseconds (guide: "Typed rows").
@@ -23,7 +39,8 @@ class Duration(int):
     <Duration 1:30:00.000000001>
 
     Adding or subtracting an ``int`` or a ``timedelta``, negating, and multiplying by an ``int``
-    return a Duration. ``str`` and ``json`` write the number.
+    return a Duration. It can be ordered against a ``timedelta``, but never equals one. ``str`` and
+    ``json`` write the number.
 
     Args:
         value: Nanoseconds, or a ``timedelta``. The nanoseconds of pandas and numpy are kept.
@@ -52,6 +69,11 @@ class Duration(int):
         return f"<Duration {sign}{hours}:{minutes:02}:{seconds:02}{_format_fraction(fraction)}>"
 
     __str__ = int.__repr__
+
+    __lt__ = _ordering("__lt__", "duration")
+    __le__ = _ordering("__le__", "duration")
+    __gt__ = _ordering("__gt__", "duration")
+    __ge__ = _ordering("__ge__", "duration")
 
     @overload  # type: ignore[override]
     def __add__(self, other: Timestamp | datetime) -> Timestamp: ...  # type: ignore[overload-overlap]
@@ -106,7 +128,8 @@ class Timestamp(int):
     2025-01-01 12:00:00+00:00
 
     Adding or subtracting an ``int`` or a ``timedelta`` returns a Timestamp, and the difference of
-    two Timestamps is a Duration. ``str`` and ``json`` write the number.
+    two Timestamps is a Duration. It can be ordered against a ``datetime`` with a zone, but never
+    equals one. ``str`` and ``json`` write the number.
 
     Args:
         value: Nanoseconds, as from ``time.time_ns()``, or a timezone-aware ``datetime``. The
@@ -149,6 +172,11 @@ class Timestamp(int):
         return f"<Timestamp {self.isoformat() if self.bit_length() <= 64 else int(self)}>"
 
     __str__ = int.__repr__
+
+    __lt__ = _ordering("__lt__", "timestamp")
+    __le__ = _ordering("__le__", "timestamp")
+    __gt__ = _ordering("__gt__", "timestamp")
+    __ge__ = _ordering("__ge__", "timestamp")
 
     def __add__(self, other: int | timedelta) -> Timestamp:
         if type(other) is Timestamp:  # No point in time, but a step towards a mean.

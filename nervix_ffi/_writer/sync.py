@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from nervix_ffi._data.packer import RowPacker
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -23,7 +24,6 @@ from nervix_ffi._results.submission import (
 )
 from nervix_ffi._sync.concurrency import check_callback
 from nervix_ffi._util.pickling import Uncopyable
-from nervix_ffi._writer.packer import RowPacker
 from nervix_ffi._writer.sync_reporter import Reporter
 from nervix_ffi.errors import (
     DataError,
@@ -88,7 +88,7 @@ class Writer(Uncopyable):
         check(lib.nxx_producer_writer(*arguments))
         self.producer = producer
         self._pointer = writer.pointer
-        self._packer = RowPacker(producer.schema, cast, self._pointer)
+        self._packer = RowPacker(producer.schema, {"cast": bool(cast)}, self._pointer)
         self._append = self._packer.append
         self._reporter = Reporter(ledger, self._pointer, producer.schema, on_failure)
         #: The receipt of a recent batch. The core checks whether that batch is still open.
@@ -132,13 +132,17 @@ class Writer(Uncopyable):
         if timeout is not None or cancel is not None:
             Deadline(timeout, cancel).check_token("the row was not written")
         receipt = self._receipt
-        if receipt is not None and self._append(receipt._batch, row):
-            return receipt
-        packed = self._packer.pack(row)
-        if receipt is not None and lib.nxx_writer_append(
-            self._pointer, receipt._batch, packed, len(packed)
-        ):
-            return receipt
+        packed = self._packer.pack(row) if receipt is None else self._append(receipt._batch, row)
+        if packed is True:
+            return receipt  # type: ignore[return-value]
+        if packed is None:
+            raise TypeError(f"a row must be a dict or a model, not {type(row).__name__}")
+        if isinstance(packed, str):
+            packed = self._packer.convert_row(packed)
+            if receipt is not None and lib.nxx_writer_append(
+                self._pointer, receipt._batch, packed, len(packed)
+            ):
+                return receipt
         return self._write(packed, Deadline(timeout, cancel))
 
     def poll(self, timeout: float | None = 0, *, cancel: CancelToken | None = None) -> int:

@@ -29,6 +29,7 @@ def test_wheel_contents_and_tags(tree: Tree, tmp_path: Path) -> None:
         modes = {info.filename: info.external_attr >> 16 for info in archive.infolist()}
     expected = (
         "_ffi.abi3.so",
+        "_capi.abi3.so",
         "libnervix_client_ffi.so",
         "nervix-loopback",
         "py.typed",
@@ -83,7 +84,7 @@ def test_editable_install(tree: Tree, tmp_path: Path) -> None:
     process = tree.pip("install", "--target", str(tmp_path / "installed"), "--editable", ".")
     assert process.returncode == 0, process.stdout
     built = {path.name for path in (tree.path / "nervix_ffi").iterdir()}
-    assert {"_ffi.abi3.so", "libnervix_client_ffi.so", "nervix-loopback"} <= built
+    assert {"_ffi.abi3.so", "_capi.abi3.so", "libnervix_client_ffi.so", "nervix-loopback"} <= built
     assert os.access(tree.path / "nervix_ffi" / "nervix-loopback", os.X_OK)
 
 

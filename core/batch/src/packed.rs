@@ -1,4 +1,4 @@
-//! Packed rows: the form in which a host passes single rows to a writer.
+//! Packed rows: the form in which a host passes rows, to a writer or for a batch.
 //!
 //! A row is its fields in order, without padding. An optional field starts with one byte, 0 for
 //! null and 1 if a value follows. Numbers have their type's width. Strings, bytes and VEC start
@@ -14,6 +14,9 @@ use crate::{Batch, BatchError, Builder};
 /// A nesting level has up to three buffers, each padded to 64 bytes, and one extra offset.
 const LEVEL_OVERHEAD_BYTES: usize = 3 * 64 + OFFSET_BYTES;
 const OFFSET_BYTES: usize = 4;
+
+/// Bounds the placeholders in a batch: one byte of null can stand for a huge ARRAY.
+const MAX_PADDING_BYTES: usize = 256 << 20;
 
 const STATE_VALUE: u8 = 1;
 const STATE_NULL: u8 = 2;
@@ -108,12 +111,15 @@ impl RowFormat {
         row.is_empty().then_some(size)
     }
 
-    /// Builds a batch from `count` concatenated rows that have passed [`RowFormat::check`].
+    /// Builds a batch from `count` concatenated rows.
     ///
     /// # Errors
-    /// [`BatchError::Argument`] if they have not.
+    /// [`BatchError::Argument`] if they are malformed, or too large for one batch.
     pub fn join(&self, mut rows: &[u8], count: usize) -> Result<Batch, BatchError> {
         let malformed = || BatchError::Argument("the packed rows are malformed".to_owned());
+        let too_large = || BatchError::Argument("the rows are too large for one batch".to_owned());
+        // A row without fields has no bytes, so each row counts as one.
+        let mut spare_bytes = MAX_PADDING_BYTES.checked_sub(count).ok_or_else(too_large)?;
         let blank = Cells {
             offsets: vec![0],
             data: Vec::new(),
@@ -126,10 +132,15 @@ impl RowFormat {
                     states.push(STATE_VALUE);
                     copy_cell(&field.levels, &mut rows, cells).ok_or_else(malformed)?;
                 } else {
+                    let padding = null_size(&field.levels);
+                    spare_bytes = spare_bytes.checked_sub(padding).ok_or_else(too_large)?;
                     states.push(STATE_NULL);
                     pad_cell(&field.levels, cells);
                 }
             }
+        }
+        if !rows.is_empty() {
+            return Err(malformed());
         }
         let mut builder = Builder::new(Arc::clone(&self.schema), count)?;
         for (column, (field, (states, cells))) in self.fields.iter().zip(columns).enumerate() {
@@ -203,26 +214,37 @@ fn null_size(levels: &[Level]) -> usize {
     }
 }
 
+#[inline(always)]
 fn copy_cell(levels: &[Level], input: &mut &[u8], cells: &mut [Cells]) -> Option<()> {
     let (level, inner) = levels.split_first()?;
     let (cells, inner_cells) = cells.split_first_mut()?;
-    let (bytes, elements) = match *level {
-        Level::Bool => (1, 0),
-        Level::Fixed(width) => (width, 0),
-        Level::FixedList(length) => (0, length),
+    match *level {
+        Level::Bool => cells.data.extend_from_slice(take(input, 1)?),
+        // The common width is a constant, so that copying it needs no call.
+        Level::Fixed(8) => cells.data.extend_from_slice(take(input, 8)?),
+        Level::Fixed(width) => cells.data.extend_from_slice(take(input, width)?),
         Level::Text | Level::Bytes => {
             let length = take_count(input)?;
             cells.push_offset(length);
-            (length, 0)
+            cells.data.extend_from_slice(take(input, length)?);
         }
         Level::List => {
             let length = take_count(input)?;
             cells.push_offset(length);
-            (0, length)
+            copy_elements(length, inner, input, inner_cells)?;
         }
-    };
-    cells.data.extend_from_slice(take(input, bytes)?);
-    (0..elements).try_for_each(|_| copy_cell(inner, input, inner_cells))
+        Level::FixedList(length) => copy_elements(length, inner, input, inner_cells)?,
+    }
+    Some(())
+}
+
+fn copy_elements(
+    count: usize,
+    levels: &[Level],
+    input: &mut &[u8],
+    cells: &mut [Cells],
+) -> Option<()> {
+    (0..count).try_for_each(|_| copy_cell(levels, input, cells))
 }
 
 fn pad_cell(levels: &[Level], cells: &mut [Cells]) {

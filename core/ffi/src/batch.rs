@@ -3,7 +3,7 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use nervix_batch::Batch;
+use nervix_batch::{Batch, RowFormat};
 use nervix_client::batch_error;
 use nervix_wire::types::RowSchema;
 
@@ -44,6 +44,16 @@ export! {
     ) -> FfiResult {
         let batch = Batch::read(schema.0, ipc.to_vec().into()).map_err(batch_error)?;
         out.put_shared(Arc::new(batch))
+    }
+
+    fn nxx_batch_from_packed(
+        schema: Shared<RowSchema>,
+        (packed, packed_len): &[u8],
+        rows: usize,
+        out: Out<*mut Batch>,
+    ) -> FfiResult {
+        let batch = RowFormat::new(schema.0).and_then(|format| format.join(packed, rows));
+        out.put_shared(Arc::new(batch.map_err(batch_error)?))
     }
 
     fn nx_batch_row_count(batch: &Batch) -> usize {

@@ -18,7 +18,8 @@ from tests.abi.libraries.imitation import GENERATIONS
 
 def _unload() -> dict[str, Any]:
     names = [name for name in sys.modules if name.partition(".")[0] == "nervix_ffi"]
-    return {name: sys.modules.pop(name) for name in names if name != "nervix_ffi._ffi"}
+    extensions = ("nervix_ffi._ffi", "nervix_ffi._capi")
+    return {name: sys.modules.pop(name) for name in names if name not in extensions}
 
 
 @contextmanager

@@ -1,14 +1,11 @@
-"""Every attribute of a model gets its received value, or reading raises."""
+"""A model is given every received value, or reading raises. What it does then is its affair."""
 
 from __future__ import annotations
 
-import math
-import time
 from dataclasses import KW_ONLY, InitVar, dataclass, field
 from enum import Enum
 from typing import Annotated, Any, TypedDict
 
-import numpy as np
 import pydantic
 import pytest
 import sqlmodel
@@ -64,21 +61,9 @@ class DropsKey(BaseModel):
         return {}
 
 
-class FallsBack(BaseModel):
-    b: Annotated[int, pydantic.WrapValidator(lambda value, handler: 0)] = 0
-
-
 class SharedAlias(BaseModel):
     a: int = Field(0, alias="n")
     b: int = Field(0, alias="n")
-
-
-@dataclass(init=False)
-class IgnoresArgument:
-    b: int = 0
-
-    def __init__(self, **_: int) -> None:
-        pass
 
 
 @dataclass
@@ -96,32 +81,12 @@ class InitOnly:
     b: InitVar[int] = 0
 
 
-@dataclass
-class Regenerates:
-    b: int = field(default_factory=time.time_ns)
-
-    def __post_init__(self) -> None:
-        self.b = time.time_ns()
-
-
 @pydantic.dataclasses.dataclass
 class PydanticInitOnly:
     b: int = Field(0, init_var=True)
 
 
-@pytest.mark.parametrize(
-    "model",
-    [
-        DropsKey,
-        FallsBack,
-        SharedAlias,
-        IgnoresArgument,
-        NotDecorated,
-        InitOnly,
-        Regenerates,
-        PydanticInitOnly,
-    ],
-)
+@pytest.mark.parametrize("model", [DropsKey, SharedAlias, NotDecorated, InitOnly, PydanticInitOnly])
 def test_default_never_replaces_a_value(model: type) -> None:
     with pytest.raises((DataError, TypeMismatchError), match=r"\bb\b"):
         BATCH.rows(model)
@@ -135,17 +100,28 @@ def test_validators_may_change_values() -> None:
     assert [row.model_dump() for row in BATCH.rows(Doubles)] == [{"a": 1, "b": 4}]
 
 
-def test_values_without_plain_equality() -> None:
-    @dataclass
-    class Model:
-        x: float = field(default_factory=time.time)
-        v: Any = field(default_factory=list)
+class BlankIsNone(BaseModel):
+    note: Annotated[str | None, pydantic.BeforeValidator(lambda value: value.strip() or None)] = (
+        None
+    )
 
-        def __post_init__(self) -> None:
-            self.v = np.array(self.v)
 
-    batch = Batch.from_data(Schema("x F64, v VEC<I64>"), [{"x": math.nan, "v": [1, 2]}])
-    assert batch.rows(Model)[0].v.tolist() == [1, 2]
+class Stripped(BaseModel, str_strip_whitespace=True):
+    note: str = ""
+
+
+@dataclass
+class Normalised:
+    note: str = ""
+
+    def __post_init__(self) -> None:
+        self.note = self.note.strip()
+
+
+@pytest.mark.parametrize("model", [BlankIsNone, Stripped, Normalised])
+def test_value_may_become_the_default(model: Any) -> None:
+    rows = [{"note": "fragile"}, {"note": " "}]
+    assert Batch.from_data(Schema("note STRING"), rows).rows(model) == [model(**r) for r in rows]
 
 
 def test_subclass_of_a_pydantic_dataclass() -> None:

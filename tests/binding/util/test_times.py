@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import operator
 import pickle
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -22,6 +23,7 @@ from nervix_ffi._plexus.literals import format_literal
 from tests.features.load.support import read
 
 I64 = st.integers(-(2**63), 2**63 - 1)
+DAY_NS = 86_400 * 10**9
 NOON = datetime(2025, 1, 1, 12, tzinfo=timezone.utc)
 NOON_NS = 1_735_732_800 * 10**9
 SECOND = timedelta(seconds=1)
@@ -188,3 +190,59 @@ def test_pydantic_fields() -> None:
     assert model.model_json_schema()["properties"]["at"]["type"] == "integer"
     with pytest.raises(pydantic.ValidationError):
         model(at=5, took=SECOND)
+
+
+ORDERINGS = [operator.lt, operator.le, operator.gt, operator.ge]
+
+
+@pytest.mark.parametrize("compare", ORDERINGS)
+@pytest.mark.parametrize("step", [-1, 0, 1])
+@pytest.mark.parametrize(
+    ("kind", "other"),
+    [
+        (Timestamp, NOON),
+        (Timestamp, NOON.astimezone(timezone(timedelta(hours=-3)))),
+        (Timestamp, pd.Timestamp(NOON) + pd.Timedelta(7, "ns")),
+        (Timestamp, datetime.max.replace(tzinfo=timezone.utc)),
+        (Timestamp, 5),
+        (Duration, timedelta(minutes=-5)),
+        (Duration, pd.Timedelta(7, "ns")),
+        (Duration, 5),
+    ],
+)
+def test_ordering_is_exact(compare: Any, step: int, kind: Any, other: Any) -> None:
+    value = kind(other) + step
+    assert compare(value, other) is compare(step, 0)
+    assert compare(other, value) is compare(0, step)
+
+
+@pytest.mark.parametrize("compare", ORDERINGS)
+@pytest.mark.parametrize(
+    ("value", "other"),
+    [
+        (Timestamp(0), datetime(1970, 1, 1)),
+        (Timestamp(0), NOON.date()),
+        (Timestamp(0), timedelta()),
+        (Duration(0), NOON),
+    ],
+)
+def test_ordering_refuses_other_kinds(compare: Any, value: int, other: object) -> None:
+    for pair in ((value, other), (other, value)):
+        with pytest.raises(TypeError):
+            compare(*pair)
+
+
+def test_equality_and_hash_are_those_of_int() -> None:
+    assert Timestamp(NOON) != NOON
+    assert {Timestamp(5), Duration(5)} == {5}
+    assert 4.5 < Duration(5) < 5.5
+
+
+@given(
+    st.lists(I64 | st.integers(-2000, 2000) | st.integers(-106_751, 106_751).map(DAY_NS.__mul__))
+)
+def test_columns_round_down_as_single_values(numbers: list[int]) -> None:
+    rows = [{"at": Timestamp(number), "span": Duration(number)} for number in numbers]
+    batch = Batch.from_data(Schema("at DATETIME, span DURATION"), rows)
+    expected = [{"at": row["at"].to_datetime(), "span": row["span"].to_timedelta()} for row in rows]
+    assert repr(batch.rows(datetimes=True)) == repr(expected)

@@ -1,29 +1,107 @@
-"""The fast paths for dicts accept, convert and refuse exactly as the conversion table does."""
+"""The packer accepts, converts and refuses exactly as the conversion table does."""
 
 from __future__ import annotations
 
+import dataclasses
 import enum
-from datetime import datetime, timedelta, timezone
-from functools import partial
-from unittest.mock import patch
+import gc
+import sys
+import threading
+import tracemalloc
+import uuid
+from collections import OrderedDict
+from datetime import datetime, timedelta, timezone, tzinfo
+from decimal import Decimal
+from functools import cache, partial
+from itertools import count
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
+import numpy as np
+import pydantic
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from nervix_ffi import Duration, Timestamp, errors
+from nervix_ffi import Batch, Duration, Schema, Timestamp, errors
+from nervix_ffi._data.convert import infer_columns
+from nervix_ffi._data.models import as_dict
+from nervix_ffi._data.packer import RowPacker
+from nervix_ffi._data.rows import encode_row
+from nervix_ffi._data.schema import batch_schema
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S
 from tests.support.endpoints import ingestor
+
+NOON = datetime(2025, 1, 1, 12, tzinfo=timezone.utc)
 
 
 class Size(enum.IntEnum):
     LARGE = 200
 
 
-class Text(str):
-    __slots__ = ()
+class Colour(str, enum.Enum):
+    RED = "red"
+
+
+class Mixed(enum.Enum):
+    NOTHING = None
+    HALF = 0.5
+    NAMES = ("a", Colour.RED)
+    MOMENT = NOON
+    KEY = uuid.UUID(int=5)
+    NESTED = Size.LARGE
+
+
+class OwnValue(enum.Enum):
+    ONE = 1
+
+    @property
+    def value(self):
+        return "one"
+
+
+class OwnAttributes(enum.Enum):
+    ONE = 1
+
+    def __getattribute__(self, name):
+        return 2 if name == "value" else object.__getattribute__(self, name)
+
+
+class Summer(tzinfo):
+    """A zone in Python whose offset has microseconds, and depends on the fold."""
+
+    def utcoffset(self, moment):
+        return timedelta(hours=1 + moment.fold, microseconds=3)
+
+    def dst(self, moment):
+        return None
+
+
+def liar(base, *arguments, **options):
+    """Return an instance of a subclass whose methods and attributes report other values."""
+    lies = {
+        "__str__": lambda _: "lie",
+        "__int__": lambda _: 9,
+        "__index__": lambda _: 9,
+        "__float__": lambda _: 9.0,
+        "__bytes__": lambda _: b"lie",
+        "__len__": lambda _: 1,
+        "__sub__": lambda *_: timedelta(9),
+        "utcoffset": lambda _: timedelta(hours=9),
+        "days": 9,
+    }
+    return type("Liar", (base,), lies)(*arguments, **options)
+
+
+def forged_uuid(number):
+    value = uuid.UUID(int=0)
+    object.__setattr__(value, "int", number)
+    return value
+
+
+class Impostor:
+    __class__ = str
 
 
 def near(*limits):
@@ -33,8 +111,15 @@ def near(*limits):
 LIMITS = [sign * 2**bits for bits in (0, 7, 8, 15, 16, 24, 31, 32, 53, 63, 64) for sign in (1, -1)]
 INTEGERS = near(*LIMITS) | st.integers(-300, 300)
 FLOATS = st.floats() | st.floats(width=32) | near(*LIMITS) | st.just(3.4028235e38)
-STRINGS = st.text(st.characters(), max_size=3) | st.sampled_from(["\ud800", "é" * 400])
-ZONES = st.sampled_from([None, timezone.utc, timezone(timedelta(hours=-3)), ZoneInfo("Asia/Tokyo")])
+STRINGS = (
+    st.text(st.characters(), max_size=3)
+    | st.sampled_from(["\ud800", "\ud83d\ude00", "é" * 400, Colour.RED, liar(str, "7")])
+    | st.uuids()
+    | st.sampled_from([0, 2**64, 2**128 - 1, 2**128, -1, True]).map(forged_uuid)
+)
+ZONES = st.sampled_from(
+    [None, timezone.utc, timezone(timedelta(hours=-3)), ZoneInfo("Europe/Dublin"), Summer()]
+)
 TIMES = (
     st.datetimes(timezones=ZONES)
     | st.datetimes(datetime(1677, 9, 19), datetime(1677, 9, 25), timezones=ZONES)
@@ -62,22 +147,70 @@ VALUES = {
     "ARRAY<BOOL, 2>": st.lists(st.booleans(), max_size=3),
     "VEC<ARRAY<F32, 1>>": st.lists(st.lists(FLOATS, min_size=1, max_size=2), max_size=2),
 }
-ANYTHING = st.one_of(
-    *VALUES.values(), st.sampled_from([None, [None], Size.LARGE, Text("7"), "7", bytearray(b"a")])
-)
+ODDITIES = [
+    *(None, [None], "7", bytearray(b"a"), Decimal(7), Decimal("sNaN"), pydantic.SecretStr("a")),
+    *(Size.LARGE, *Mixed, OwnValue.ONE, OwnAttributes.ONE, Impostor()),
+    *(np.int8(7), np.float32(0.1), np.bool_(True), np.str_("a"), np.array([[0.5]])),
+    *(liar(int, 7), liar(float, 0.5), liar(bytes, b"ab"), liar(uuid.UUID, int=7)),
+    *(liar(list, [True, False]), liar(tuple, "ab"), liar(timedelta, 1)),
+    liar(datetime, 2025, 1, 1, tzinfo=timezone.utc),
+]
+ANYTHING = st.one_of(*VALUES.values()) | st.sampled_from(ODDITIES)
 CELLS = st.one_of(
     *(st.tuples(st.just(f"f{index}"), fits) for index, fits in enumerate(VALUES.values())),
     *[st.tuples(st.integers(0, len(VALUES)).map("f{}".format), ANYTHING)] * 6,
     st.tuples(st.sampled_from(["id", "ID", "F0"]), st.none() | INTEGERS),
 )
-ROWS = st.lists(CELLS, max_size=2).map(lambda cells: {"id": 1, **dict(cells)})
+FIELDS = "id U8, " + ", ".join(f"f{index} {kind} OPTIONAL" for index, kind in enumerate(VALUES))
+SCHEMA = batch_schema(FIELDS)
+
+
+class Open(pydantic.BaseModel, extra="allow"):
+    id: Any = None
+
+
+@cache
+def find_forms(names):
+    """Return a constructor for each kind of row."""
+    fields = dict.fromkeys(names, (Any, ...))
+    hidden = (int, pydantic.Field(1, exclude=True))
+    computed = {
+        name: pydantic.computed_field(
+            property(lambda self, name=name: self._values[name]), return_type=Any
+        )
+        for name in names
+    }
+    computing = type("Computing", (pydantic.BaseModel,), computed)
+
+    def compute(**values):
+        row = computing()
+        object.__setattr__(row, "_values", values)
+        return row
+
+    return [
+        dict,
+        OrderedDict,
+        partial(liar, dict),
+        dataclasses.make_dataclass("Plain", names),
+        dataclasses.make_dataclass("Slotted", names, slots=True),
+        NamedTuple("Named", [(name, Any) for name in names]),
+        pydantic.create_model("Model", hidden=hidden, **fields),
+        pydantic.dataclasses.dataclass(
+            dataclasses.make_dataclass("Checked", [(n, Any) for n in names])
+        ),
+        Open,
+        compute,
+    ]
+
+
+DICTS = st.lists(CELLS, max_size=2).map(lambda cells: {"id": 1, **dict(cells)})
+ROWS = st.builds(lambda row, form: find_forms(tuple(row))[form](**row), DICTS, st.integers(0, 9))
 
 
 @pytest.fixture(scope="module")
 def endpoints():
-    fields = ", ".join(f"f{index} {kind} OPTIONAL" for index, kind in enumerate(VALUES))
     graph = f"""
-        CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA row (id U8, {fields});
+        CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA row ({FIELDS});
         CREATE RELAY rows SCHEMA row UNBRANCHED; {ingestor("quick", "rows")} START;
     """
     with (
@@ -97,6 +230,175 @@ def refusal_of(function, row):
     return None
 
 
+def by_table(row, options, schema=SCHEMA):
+    """Convert a row without the packer."""
+    return Batch(schema, RowPacker(schema, options).join([encode_row(as_dict(row))])).rows()
+
+
+def assert_agrees(rows, options, schema=SCHEMA):
+    packer = RowPacker(schema, options)
+    expected = []
+    accepted = []
+    for row in rows:
+        refusal = refusal_of(lambda row: expected.extend(by_table(row, options, schema)), row)
+        assert refusal_of(packer.join, packer.pack_all([row])) == refusal
+        if refusal is None:
+            accepted.append(row)
+    assert repr(Batch(schema, packer.join(packer.pack_all(accepted))).rows()) == repr(expected)
+
+
+OPTIONS = st.fixed_dictionaries(
+    {"cast": st.booleans()},
+    optional={
+        "epoch_unit": st.sampled_from(["ns", "s"]),
+        "duration_unit": st.sampled_from(["ns", "s"]),
+        "rename": st.sampled_from([{"f0": "f1", "f1": "f0"}, {"ID": "f6"}, {"id": "other"}]),
+        "ignore_extra": st.booleans(),
+    },
+)
+
+
+@settings(max_examples=150, suppress_health_check=list(HealthCheck))
+@given(rows=st.lists(ROWS, min_size=4, max_size=8), options=OPTIONS)
+def test_batch_agrees_with_the_conversion_table(rows, options):
+    assert_agrees(rows, options)
+
+
+@pytest.mark.parametrize("cast", [False, True])
+def test_odd_values_agree_in_every_field(cast):
+    values = [*ODDITIES, *([value] for value in ODDITIES)]
+    assert_agrees([{"id": 1, name: v} for name in SCHEMA.names for v in values], {"cast": cast})
+
+
+@pytest.mark.parametrize("form", range(10))
+def test_common_values_need_no_conversion(form):
+    row = {"id": Size.LARGE, "F0": 1, "f11": uuid.uuid4(), "f13": NOON.replace(tzinfo=Summer())}
+    row |= {"f14": timedelta(-1), "f15": [Colour.RED, uuid.uuid4()]}
+    assert type(RowPacker(SCHEMA, {}).pack(find_forms(tuple(row))[form](**row))) is bytes
+
+
+def test_hashed_field_name_takes_its_key():
+    [column] = infer_columns(b"", {"header": ["ID"]})["columns"]
+    schema = batch_schema(f"id U8 OPTIONAL, {column['unique_name']} U8 OPTIONAL")
+    assert_agrees([{"ID": 1}, {"id": 1}, {"Id": 1}], {}, schema)
+
+
+def test_wide_row():
+    row = {f"f{index}": index for index in reversed(range(100))}
+    assert Batch.from_data(Schema(", ".join(f"f{n} U8" for n in range(100))), [row]).rows() == [row]
+
+
+def test_error_counts_packed_and_converted_rows():
+    rows = [{"n": 1}, {"n": "2"}, {"n": 3}, {"n": "x"}]
+    with pytest.raises(errors.DataError) as caught:
+        Batch.from_data(Schema("n U8"), rows, cast=True)
+    assert (caught.value.row, caught.value.column) == (3, "n")
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "\ud83d\ude00",
+        "a\ude00\ud83d",
+        "\\\udc00",
+        ["\ud83d\ude00"],
+        {"\ud83d\ude00": 1},
+        Decimal("sNaN"),
+    ],
+    ids=ascii,
+)
+@pytest.mark.parametrize("kind", ["STRING", "F64"])
+def test_surrogates_and_signalling_nan_are_refused(kind, value):
+    with pytest.raises(errors.DataError) as caught:
+        Batch.from_data(Schema(f"v {kind}"), [{"v": value}], cast=True)
+    assert (caught.value.row, caught.value.column) == (0, "v")
+
+
+def test_nulls_of_a_huge_array_are_refused():
+    with pytest.raises(errors.DataError, match="too large"):
+        Batch.from_data(Schema("v ARRAY<F64, 60000, 60000> OPTIONAL"), [{}])
+
+
+@pytest.mark.parametrize("kind", [int, str])
+def test_computed_field_is_read_once(endpoints, kind):
+    numbers = count()
+
+    class Numbered(pydantic.BaseModel):
+        @pydantic.computed_field
+        @property
+        def id(self) -> Any:
+            return kind(next(numbers))
+
+    producer, subscription = endpoints
+    with producer.writer(cast=True, batch_rows=2, ordered=True) as writer:
+        for _ in range(5):
+            writer.write(Numbered())
+    arrived = []
+    while len(arrived) < 5:
+        arrived += subscription.next(timeout=TIMEOUT_S).rows()
+    assert [row["id"] for row in arrived] == [0, 1, 2, 3, 4]
+
+
+def test_row_that_changes_while_it_is_read():
+    class Clearing(Summer):
+        def utcoffset(self, moment):
+            row["f16"].clear()
+            row.clear()
+            return timedelta()
+
+    row = {
+        "id": 1,
+        "f16": [NOON.replace(tzinfo=Clearing()), NOON + timedelta(1)],
+        "f17": [True] * 2,
+    }
+    [read] = Batch.from_data(SCHEMA, [row]).rows(datetimes=True)
+    assert (read["f16"], read["f17"]) == ([NOON, NOON + timedelta(1)], [True, True])
+
+
+def test_row_that_another_thread_changes():
+    """Without the GIL, the threads run at the same time."""
+    row = {"id": 1, "f15": []}
+    done = threading.Event()
+
+    def change():
+        while not done.is_set():
+            row.update(f11=str(uuid.uuid4()), f15=[str(n) for n in range(20)], f12=bytes(600))
+            row["f15"].clear()
+            del row["f11"], row["f12"]
+
+    packer = RowPacker(SCHEMA, {})
+    thread = threading.Thread(target=change)
+    thread.start()
+    try:
+        for _ in range(50):
+            packer.join(packer.pack_all([row] * 1000))
+    finally:
+        done.set()
+        thread.join()
+
+
+def test_packing_leaks_nothing():
+    cells = [{"f11": value, "f15": [value], "f13": NOON} for value in (uuid.uuid4(), "é" * 400)]
+    cells += [{"f11": Mixed.KEY, "f13": NOON.replace(tzinfo=None)}, {"F0": 2**70}, {"other": 1}]
+    rows = [form(id=Size.LARGE, **row) for row in cells for form in find_forms(("id", *row))]
+    pack = RowPacker(SCHEMA, {}).pack
+
+    def measure():
+        for row in [*rows, None] * 100:
+            pack(row)
+        gc.collect()
+        shared = [Size.LARGE, *(value for row in cells for value in row.values())]
+        return tracemalloc.get_traced_memory()[0], [sys.getrefcount(value) for value in shared]
+
+    tracemalloc.start()
+    try:
+        before, after = measure(), measure()
+    finally:
+        tracemalloc.stop()
+    assert after[0] - before[0] < 2000
+    assert after[1] == before[1]
+
+
 def test_list_that_contains_itself_is_refused(endpoints):
     cycle = []
     cycle.append(cycle)
@@ -109,16 +411,11 @@ def test_list_that_contains_itself_is_refused(endpoints):
 @example(rows=[{}, {"id": True}, {"id": 1, "other": None}, {"id": 1, "f8": 0.1}], cast=False)
 def test_write_agrees_with_the_conversion_table(endpoints, rows, cast):
     producer, subscription = endpoints
-    convert = partial(producer.batch, cast=cast)
     expected = []
-    packed = []
     with producer.writer(cast=cast, ordered=True) as writer:
         for row in rows:
-            with patch("nervix_ffi._data.rows.pack_rows", side_effect=TypeError):
-                refusal = refusal_of(lambda row: expected.extend(convert([row]).rows()), row)
-            assert refusal_of(lambda row: packed.extend(convert([row]).rows()), row) == refusal
+            refusal = refusal_of(lambda row: expected.extend(by_table(row, {"cast": cast})), row)
             assert refusal_of(writer.write, row) == refusal
-    assert repr(packed) == repr(expected)
     arrived = []
     while len(arrived) < len(expected):
         arrived += subscription.next(timeout=TIMEOUT_S).rows()

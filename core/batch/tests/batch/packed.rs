@@ -72,3 +72,16 @@ fn a_row_that_passes_the_check_cannot_fail_its_batch() {
         }
     }
 }
+
+#[test]
+fn join_refuses_a_wrong_count() {
+    for seed in 0..50 {
+        let mut random = Random::new(seed);
+        let schema = any_schema(&mut random);
+        let format = RowFormat::new(schema.clone()).unwrap();
+        let row = pack_row(&mut random, &schema);
+        for count in [0, 2, usize::MAX] {
+            assert!(format.join(&row, count).is_err(), "seed {seed}");
+        }
+    }
+}

@@ -442,7 +442,7 @@ impl Harness<'_> {
             ),
             "ipc" => (vec![self.stream.clone()], true),
             // A packed row of `FIELDS`: 7, "a", true, null, ["b"], null and "".
-            "row" => (
+            "row" | "packed" => (
                 vec![b"\x07\0\0\0\x01\0\0\0a\x01\0\x01\0\0\0\x01\0\0\0b\0\0\0\0\0".to_vec()],
                 true,
             ),

@@ -407,6 +407,7 @@ impl<'n> Harness<'n> {
             self.step("nx_batch_schema", &[]);
             self.step("nx_batch_ipc", &[]);
             self.step("nxx_batch_from_ipc", &[]);
+            self.step("nxx_batch_from_packed", &[("rows", Override::Number(1))]);
             self.step("nxx_batch_arrow", &[]);
             self.step("nxx_batch_from_stream", &[]);
             self.step("nxx_text_from_stream", &[]);

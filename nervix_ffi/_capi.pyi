@@ -1,0 +1,75 @@
+"""The extension module that is built from ``_native/capi.c``."""
+
+from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta, tzinfo
+from typing import Any, Literal, final
+
+from nervix_ffi._ffi import CData
+
+@final
+class Owner:
+    """The one owner of a native object (B-2); see ``owner.py``. It is false while empty."""
+
+    def __init__(self, c_type: str, release: Callable[[CData], object], /) -> None: ...
+    def __bool__(self) -> bool: ...
+    @property
+    def address(self) -> CData:
+        """The out-parameter that receives the object. Pass it only while the owner is empty."""
+
+    @property
+    def pointer(self) -> CData:
+        """A new pointer that keeps the owner alive. It equals NULL if the owner is empty."""
+
+def bind(new: object, gc: object, append: int, position: int, advance: int, /) -> None:
+    """Pass ``ffi.new``, ``ffi.gc`` and the slots of three functions, before any other use."""
+
+def view(address: int, length: int, pointer: CData, /) -> memoryview:
+    """Return a read-only view of memory, which keeps ``pointer`` alive."""
+
+def new_arrow_capsules() -> tuple[object, object]:
+    """Return an empty "arrow_schema" capsule and an empty "arrow_array" capsule."""
+
+def capsule_address(capsule: object, name: bytes, /) -> int:
+    """Return the pointer in a capsule. Raises ValueError unless it is a capsule of that name."""
+
+def new_row_iterator(address: int, pointer: CData, decode: object, /) -> Iterator[Any]:
+    """See ``iterate_rows``."""
+
+def new_packer(
+    fields: tuple[tuple[str | None, bool, bytes], ...],
+    positions: dict[str, int],
+    find_position: Callable[[str], int],
+    helpers: tuple[object, object, object, object],
+    times: tuple[type, type, datetime, timedelta],
+    writer_address: int,
+    writer: CData | None,
+    /,
+) -> tuple[
+    Callable[[object], bytes | str | None],
+    Callable[[int, object], Literal[True] | bytes | str | None],
+]:
+    """Return the functions ``pack`` and ``append`` of a RowPacker.
+
+    Args:
+        fields: The usual key of each field, whether it is nullable, and its ``packer_level``s.
+        positions: The position of the field for each key seen so far. It must only grow.
+        find_position: Returns the position for any other key, or -1.
+        helpers: ``find_layout``, ``find_reader``, ``as_dict`` and ``encode_row``.
+        times: Timestamp, Duration, the epoch and an empty ``timedelta``.
+        writer_address: The native writer that ``append`` writes to.
+        writer: Keeps it alive.
+    """
+
+def split_cells(data: bytes | list[Any], offsets: bytes, decode: bool, /) -> list[Any]:
+    """Split bytes or a list at 64-bit offsets, and optionally decode each part as UTF-8."""
+
+def read_datetimes(nanoseconds: bytes, kind: type[datetime], utc: tzinfo, /) -> list[datetime]:
+    """Convert 64-bit timestamps, rounding down to microseconds."""
+
+def mask_cells(cells: list[Any], states: bytes, redacted: object, /) -> None:
+    """Replace each cell whose CellState is not VALUE with None or ``redacted``."""
+
+def zip_cells(
+    names: tuple[str, ...], columns: tuple[list[Any], ...], count: int, /
+) -> list[dict[str, Any]]:
+    """Return ``count`` dicts with one value from each column."""
