@@ -1,6 +1,8 @@
 /* Where the official library is known to differ from the bundled one. See imitation.py. */
+#define _GNU_SOURCE
 #include <ctype.h>
 #include <dlfcn.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,27 +17,47 @@
 #endif
 
 #define DAY_MS 86400000
+#define MAX_EVENTS 32
+#define MAX_EVENT_BYTES (2 << 20)
+
+/* The high bits of a pointer: the number of forks before it was created, and two flags. */
+#define FORKS_SHIFT 48
 #define TAG ((uintptr_t)1 << 54)
+#define OVERFLOW_TAG ((uintptr_t)1 << 55)
 
 static void *base;
+static void (*count_calls)(int);
+static uintptr_t forks;
 
-__attribute__((constructor)) static void load_base(void) {
-  base = dlopen(BASE, RTLD_NOW | RTLD_LOCAL);
-  if (base == NULL) abort();
+static pthread_mutex_t entries_lock = PTHREAD_MUTEX_INITIALIZER;
+
+static void count_fork(void) {
+  forks++;
+  pthread_mutex_init(&entries_lock, NULL);
 }
 
 static void *lookup(const char *name) { return dlsym(base, name); }
 
+__attribute__((constructor)) static void load_base(void) {
+  base = dlopen(BASE, RTLD_NOW | RTLD_LOCAL | RTLD_DEEPBIND);
+  if (base == NULL) abort();
+  count_calls = lookup("gate_count_calls");
+  pthread_atfork(NULL, NULL, count_fork);
+}
+
 static void *tag(const void *pointer) {
-  return pointer ? (void *)((uintptr_t)pointer | TAG) : NULL;
+  return pointer ? (void *)((uintptr_t)pointer | TAG | forks << FORKS_SHIFT) : NULL;
 }
 
 static void *untag(const void *pointer) {
-  if (pointer != NULL && !((uintptr_t)pointer & TAG)) {
+  if (pointer == NULL) return NULL;
+  if (!((uintptr_t)pointer & TAG)) {
     fputs("imitation: received an object of another library\n", stderr);
     abort();
   }
-  return (void *)((uintptr_t)pointer & ~TAG);
+  /* A forked child has none of the threads that would end the call. */
+  while (((uintptr_t)pointer & (TAG - 1)) >> FORKS_SHIFT != forks) pause();
+  return (void *)((uintptr_t)pointer & (((uintptr_t)1 << FORKS_SHIFT) - 1));
 }
 
 #include "forwarders.h"
@@ -127,10 +149,6 @@ int imitation_outages;
 
 static bool in_outage(void) { return imitation_outages > 0 && imitation_outages--; }
 
-nx_error *nx_session_next_event(nx_session *session, const nx_cancel *cancel, nx_event **out) {
-  return in_outage() ? connect_error(NULL) : base_nx_session_next_event(session, cancel, out);
-}
-
 nx_error *nx_session_next_clock_event(
     nx_session *session, const nx_cancel *cancel, nx_clock_event **out) {
   return in_outage() ? connect_error(NULL) : base_nx_session_next_clock_event(session, cancel, out);
@@ -139,6 +157,140 @@ nx_error *nx_session_next_clock_event(
 nx_error *nx_consumer_next(
     const nx_consumer *consumer, const nx_cancel *cancel, nx_delivery **out) {
   return in_outage() ? connect_error(NULL) : base_nx_consumer_next(consumer, cancel, out);
+}
+
+/* The queue of each subscription is small, and loses its rows with the connection. Only a read can
+ * observe it, so each read first applies these rules to the events that the base library holds. */
+
+typedef struct entry {
+  struct entry *next;
+  const nx_session *session;
+  /* NULL marks a subscription whose delivery has ended with an overflow. */
+  nx_event *event;
+  size_t size;
+  char name[256];
+} entry;
+
+static entry *entries;
+
+nx_event_kind nx_event_kind_of(const nx_event *event) {
+  nx_event_kind kind = base_nx_event_kind_of(event);
+  return (uintptr_t)event & OVERFLOW_TAG ? NX_EVENT_CONSUMER_OVERFLOW : kind;
+}
+
+uint64_t nx_event_row_count(const nx_event *event) {
+  return (uintptr_t)event & OVERFLOW_TAG ? 0 : base_nx_event_row_count(event);
+}
+
+nx_event *nx_event_retain(nx_event *event) {
+  base_nx_event_retain(event);
+  return event;
+}
+
+static bool is_mark(const entry *each) { return each->event == NULL; }
+static bool is_event(const entry *each) { return each->event != NULL; }
+static bool is_rows(const entry *each) { return each->size > 0; }
+static bool is_any(const entry *each) { return true; }
+
+static bool belongs(const entry *each, const nx_session *session, const char *name) {
+  return each->session == session && (name == NULL || strcmp(each->name, name) == 0);
+}
+
+static void drop(const nx_session *session, const char *name, bool (*matches)(const entry *)) {
+  for (entry **link = &entries, *each; (each = *link) != NULL;) {
+    if (belongs(each, session, name) && matches(each)) {
+      *link = each->next;
+      base_nx_event_release(each->event);
+      free(each);
+    } else {
+      link = &each->next;
+    }
+  }
+}
+
+static void append(entry added) {
+  entry **link = &entries;
+  while (*link != NULL) link = &(*link)->next;
+  *link = malloc(sizeof added);
+  **link = added;
+}
+
+static void enqueue(const nx_session *session, nx_event *event) {
+  entry added = {.session = session, .event = event};
+  const uint8_t *text;
+  size_t length;
+  uint64_t generation;
+  base_nx_event_subscription(event, &text, &length, &generation);
+  memcpy(added.name, text, length);
+  nx_event_kind kind = base_nx_event_kind_of(event);
+  if (kind == NX_EVENT_ROWS) base_nx_event_frame(event, &text, &added.size);
+  if (kind == NX_EVENT_INTERRUPTED) {
+    drop(session, added.name, is_rows);
+    drop(session, added.name, is_mark);
+  }
+  size_t count = 1, size = added.size;
+  for (entry *each = entries; each != NULL; each = each->next) {
+    if (!belongs(each, session, added.name)) continue;
+    if (is_mark(each)) return base_nx_event_release(event);
+    count++;
+    size += each->size;
+  }
+  if (count > MAX_EVENTS || size > MAX_EVENT_BYTES) {
+    drop(session, added.name, is_event);
+    added.size = 0;
+    added.event = NULL;
+    append(added);
+    added.event = (nx_event *)((uintptr_t)event | OVERFLOW_TAG);
+  }
+  append(added);
+}
+
+/* Returns the next event of the base library, if it has one. */
+static nx_event *poll_base(nx_session *session) {
+  nxx_waker *waker;
+  nx_cancel *token;
+  nx_event *event = NULL;
+  base_nxx_waker_new(&waker);
+  base_nxx_cancel_with_waker(waker, 0, &token);
+  base_nx_error_free(base_nx_session_next_event(session, token, &event));
+  base_nx_cancel_free(token);
+  base_nxx_waker_free(waker);
+  return event;
+}
+
+nx_error *nx_session_next_event(nx_session *session, const nx_cancel *cancel, nx_event **out) {
+  nx_event *event = NULL, *first = NULL;
+  nx_error *error = in_outage() ? connect_error(NULL) : NULL;
+  untag(session);
+  while (error == NULL) {
+    pthread_mutex_lock(&entries_lock);
+    if (event != NULL) enqueue(session, event);
+    while ((event = poll_base(session)) != NULL) enqueue(session, event);
+    for (entry **link = &entries, *each; (each = *link) != NULL; link = &each->next) {
+      if (belongs(each, session, NULL) && is_event(each)) {
+        first = *out = each->event;
+        *link = each->next;
+        free(each);
+        break;
+      }
+    }
+    pthread_mutex_unlock(&entries_lock);
+    if (first != NULL) break;
+    error = base_nx_session_next_event(session, cancel, &event);
+  }
+  return error;
+}
+
+static void forget(const nx_session *session, const char *name, bool (*matches)(const entry *)) {
+  pthread_mutex_lock(&entries_lock);
+  drop(session, name, matches);
+  pthread_mutex_unlock(&entries_lock);
+}
+
+void nx_session_free(nx_session *session) {
+  untag(session);
+  forget(session, NULL, is_any);
+  base_nx_session_free(session);
 }
 
 /* No outcome is stored, so each run of a CREATE SUBSCRIPTION sends a new request. */
@@ -173,6 +325,13 @@ nx_error *nx_session_execute(
   if (error) return error;
   error = base_nx_session_execute(session, again ? again : execution->inner, cancel, out);
   base_nx_execution_free(again);
+  const uint8_t *text;
+  size_t length;
+  uint64_t generation;
+  if (error == NULL && base_nx_outcome_subscription(*out, &text, &length, &generation)) {
+    char name[256] = {0};
+    forget(session, memcpy(name, text, length), is_mark);
+  }
   return error;
 }
 

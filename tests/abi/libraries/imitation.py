@@ -1,7 +1,7 @@
 """Build imitations of the official library: layers over the bundled one, without extensions.
 
 Every object pointer is tagged at the boundary, so one that crosses between two libraries crashes
-the process. ``imitation.c`` has the differences in behaviour.
+the process, and one that crosses a fork hangs it. ``imitation.c`` has the differences in behaviour.
 """
 
 from __future__ import annotations
@@ -17,6 +17,13 @@ import nervix_ffi
 
 GENERATIONS = (1, 2, 3)
 SOURCE = Path(__file__).with_suffix(".c")
+
+#: The calls that need a server. Only they restore a lost connection.
+CONNECTING = (
+    *("nx_session_connect", "nxx_session_connect", "nx_session_execute", "nx_session_suggest"),
+    *("nx_session_next_", "nx_session_open_ingestor", "nx_session_subscribe_emitter"),
+    *("nx_producer_submit", "nx_consumer_next"),
+)
 
 
 def _forwarders() -> str:
@@ -45,6 +52,9 @@ def _forwarders() -> str:
         call = f'(({returns} (*)({parameters}))lookup("{name}"))({", ".join(arguments)})'
         if returns.endswith("*"):
             call = f"tag({call})"
+        if name.startswith(CONNECTING):
+            call = f"(count_calls(1), {call})"
+            after += "count_calls(-1);"
         body = f"{call};" if returns == "void" else f"{returns} r = {call}; {after} return r;"
         body = f"({parameters}) {{ void *written = &written; {body} }}"
         if f"base_{name}(" in source:
@@ -54,13 +64,37 @@ def _forwarders() -> str:
     return "\n".join(lines)
 
 
+def _build_base(folder: Path) -> Path:
+    """Link ``gate.c`` to a copy of the bundled library that has a name of its own."""
+    bundled = Path(nervix_ffi.library().path)
+    copy = folder / bundled.name.replace("nervix", "copied")
+    copy.write_bytes(bundled.read_bytes().replace(bundled.name.encode(), copy.name.encode()))
+    path = folder / "libgate.so"
+    link = ["-Wl,--no-as-needed", copy, f"-Wl,-rpath,{folder}"]
+    gate = SOURCE.with_name("gate.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", path, gate, *link], check=True)
+    return path
+
+
 def build_imitations(folder: Path) -> dict[int, Path]:
     """Compile one library for each generation, and return their paths."""
     (folder / "forwarders.h").write_text(_forwarders(), encoding="utf-8")
     paths = {generation: folder / f"libgeneration{generation}.so" for generation in GENERATIONS}
+    base = _build_base(folder)
     for generation, path in paths.items():
-        defines = [f"-DGENERATION={generation}", f'-DBASE="{nervix_ffi.library().path}"']
+        defines = [f"-DGENERATION={generation}", f'-DBASE="{base}"']
         includes = [f"-I{nervix_ffi.get_include()}", f"-I{folder}"]
-        command = ["cc", "-shared", "-fPIC", *defines, *includes, "-o", path, SOURCE, "-ldl"]
+        command = [
+            "cc",
+            "-shared",
+            "-fPIC",
+            *defines,
+            *includes,
+            "-o",
+            path,
+            SOURCE,
+            "-ldl",
+            "-pthread",
+        ]
         subprocess.run(command, check=True)
     return paths

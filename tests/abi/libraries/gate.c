@@ -1,0 +1,18 @@
+/* The official library connects only inside a call that needs a server. The bundled one does so by
+ * itself, so its copy is loaded behind this `connect`, which refuses unless such a call is running.
+ * A call on any of the process's sessions counts. */
+#define _DEFAULT_SOURCE
+#include <errno.h>
+#include <sys/socket.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static _Atomic int calls;
+
+void gate_count_calls(int change) { calls += change; }
+
+int connect(int socket, const struct sockaddr *address, socklen_t length) {
+  if (calls > 0) return syscall(SYS_connect, socket, address, length);
+  errno = ECONNREFUSED;
+  return -1;
+}
