@@ -12,6 +12,10 @@ class Owner:
 
     def __init__(self, c_type: str, release: Callable[[CData], object], /) -> None: ...
     def __bool__(self) -> bool: ...
+    @staticmethod
+    def abandon_after_fork() -> None:
+        """From now on, create owners that release nothing in a forked child."""
+
     @property
     def address(self) -> CData:
         """The out-parameter that receives the object. Pass it only while the owner is empty."""

@@ -7,20 +7,22 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._data.schema import batch_schema, read_schema
-from nervix_ffi._native.library import (
-    bundled,
-    official,
-)
+from nervix_ffi._native.library import bundled, official
 from nervix_ffi._native.marshal import call_with_outputs, check
 from nervix_ffi._native.owner import Owner
-from nervix_ffi.errors import (
-    InvalidArgumentError,
-)
+from nervix_ffi._results.submission import Grant
+from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 _bundled_schema = lru_cache(maxsize=64)(batch_schema)
+
+
+def read_grant(producer: CData) -> Grant:
+    """Return the credit and the limits of a native producer."""
+    out = "uint32_t uint64_t uint32_t uint64_t"
+    return Grant(*call_with_outputs(official.nx_producer_grant, producer, out=out))
 
 
 def to_stream(producer: CData, batch: CData) -> Any:
@@ -32,9 +34,7 @@ def to_stream(producer: CData, batch: CData) -> Any:
     check(bundled.nx_batch_schema(batch, actual.address))
     if read_schema(actual.pointer, bundled).fields != read_schema(expected.pointer).fields:
         raise InvalidArgumentError("the batch has another schema; build it with producer.batch()")
-    _, _, max_rows, _ = call_with_outputs(
-        official.nx_producer_grant, producer, out="uint32_t uint64_t uint32_t uint64_t"
-    )
+    max_rows = read_grant(producer).max_batch_rows
     rows = bundled.nx_batch_row_count(batch)
     if rows > max_rows:
         raise InvalidArgumentError(

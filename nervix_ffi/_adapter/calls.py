@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import math
 import os
 import threading
@@ -9,27 +10,25 @@ import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from queue import SimpleQueue
+from types import BuiltinFunctionType
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
-from nervix_ffi._adapter.routing import replacement
+from nervix_ffi._adapter.routing import replacement, unguarded
 from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.call import Call
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import Handle
-from nervix_ffi._native.library import (
-    official,
-)
+from nervix_ffi._native.library import official
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import NULL, check, read_error
+from nervix_ffi._native.marshal import NULL, check, read_error, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of, adopt
 from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.enums import ErrorKind
-from nervix_ffi.errors import (
-    CancelledError,
-    DeadlineError,
-)
+from nervix_ffi.errors import CancelledError, DeadlineError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -37,11 +36,8 @@ if TYPE_CHECKING:
 #: The official library refuses a longer deadline.
 MAX_DEADLINE_S = 86_400
 
-#: A read that fails with CONNECT sooner than this was refused, rather than out of retries.
+#: A read that loses its server sooner than this was refused, rather than out of retries.
 MIN_OUTAGE_S = 1.0
-
-#: The library can wait for only one batch. This is how long a later one can go unnoticed.
-POLL_INTERVAL_MS = 5
 
 #: The time for the library to send a close whose token has already ended.
 START_CLOSING_MS = 50
@@ -109,6 +105,20 @@ def _free_token(token: CData) -> None:
     official.nx_cancel_free(token)
 
 
+def trigger_on_release(token: CData) -> CData:
+    """Return an object whose release triggers a token, which not even Ctrl-C can prevent."""
+    trigger = partial(unguarded["nx_cancel_trigger"])
+    vars(trigger)["token"] = token  # Keeps it alive until then.
+    return adopt(token, trigger)
+
+
+def start_reader(name: str, function: Callable[..., None], *arguments: object) -> None:
+    """Start a thread that stays in the library. A greenlet would block all the others."""
+    if not isinstance(_thread.start_new_thread, BuiltinFunctionType):
+        raise unsupported_error("a Subscription or a Clock under gevent or eventlet")
+    threading.Thread(target=function, args=arguments, name=name, daemon=True).start()
+
+
 @replacement
 def nx_cancel_trigger(token: CData) -> None:
     state = _tokens[address_of(token)]
@@ -136,7 +146,7 @@ class _BlockingCall(Call):
 
     def wake(self) -> None:
         token = self.token
-        if token != NULL and self._is_cancelled():
+        if token != NULL and self._is_cancelled() and self.waker.pid == os.getpid():
             nx_cancel_trigger(token)
 
     def run(self) -> None:
@@ -161,7 +171,7 @@ class _BlockingCall(Call):
                 self.waker.sleep(self._deadline.remaining() if is_timed else math.inf)
         except BaseException:
             # Let the call return first, so that the caller can keep a result that just arrived.
-            if not self._claim.acquire(blocking=False):
+            if self.waker.pid == os.getpid() and not self._claim.acquire(blocking=False):
                 nx_cancel_trigger(self.token)
                 while not self._is_done and self.waker.pid == os.getpid():
                     self.waker.sleep(math.inf)
@@ -229,55 +239,45 @@ def read_through_outages(read: Callable[..., CData], *arguments: object) -> CDat
         error = read(*arguments)
         if (
             error == NULL
-            or official.nx_error_kind_of(error) != ErrorKind.CONNECT
+            or official.nx_error_kind_of(error) not in (ErrorKind.CONNECT, ErrorKind.TRANSPORT)
             or time.monotonic() - started < MIN_OUTAGE_S
         ):
             return error
         logger.warning("still reconnecting: %s", read_error(adopt(error, official.nx_error_free)))
 
 
-#: The items that interrupted reads returned, by the address of their session or consumer. The
-#: library cannot take them back, so only a later read finds them.
-unread: dict[int, deque[CData]] = {}
+#: The items that interrupted reads returned, by their session or consumer. The library cannot take
+#: them back, so only a later read finds them.
+unread: WeakKeyDictionary[CData, deque[CData]] = WeakKeyDictionary()
 
 
 def keep_unread(source: CData, item: CData) -> None:
     """Keep an item for the next read of a session or a consumer."""
-    unread.setdefault(address_of(source), deque()).appendleft(item)
+    unread.setdefault(source, deque()).appendleft(item)
 
 
-def _read(
+def read_item(
     read: Callable[..., CData],
     retain: Callable[[CData], CData],
     source: CData,
     token: CData,
     out: CData,
 ) -> CData:
-    if (item := take_first(unread.get(address_of(source), deque()))) is None:
+    """Wait for an event of a session or a delivery of a consumer."""
+    if (item := take_first(unread.get(source, deque()))) is None:
         return read_through_outages(read, source, token, out)
     out[0] = retain(item)
     return NULL
 
 
 @replacement
-def nx_session_next_event(*arguments: CData) -> CData:
-    return _read(official.nx_session_next_event, official.nx_event_retain, *arguments)
-
-
-@replacement
 def nx_consumer_next(*arguments: CData) -> CData:
-    return _read(official.nx_consumer_next, official.nx_delivery_retain, *arguments)
+    return read_item(official.nx_consumer_next, official.nx_delivery_retain, *arguments)
 
 
 @replacement
 def nxx_consumer_unread(consumer: CData, delivery: CData) -> None:
     keep_unread(consumer, delivery)
-
-
-@replacement
-def nx_consumer_free(consumer: CData) -> None:
-    unread.pop(address_of(consumer), None)
-    official.nx_consumer_free(consumer)
 
 
 def _close(close: Callable[..., CData], endpoint: CData, token: CData) -> CData:

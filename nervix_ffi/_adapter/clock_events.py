@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 import threading
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from nervix_ffi._adapter.calls import Sleeper, check_token, read_through_outages
+from nervix_ffi._adapter.calls import Sleeper, check_token, read_through_outages, start_reader
 from nervix_ffi._native.library import official
-from nervix_ffi._native.marshal import call_with_outputs, check
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi.enums import ClockEventKind
@@ -43,16 +44,15 @@ class ClockEvents:
     library only reconnects while a call waits.
     """
 
-    def __init__(self, session: CData) -> None:
+    def __init__(self, session: CData, trigger_at_close: Callable[[CData], None]) -> None:
         self._session = session
+        self._trigger_at_close = trigger_at_close
         #: The newest unread event of each domain and kind, in order of arrival.
         self._events: dict[tuple[bytes, int], CData] = {}
         #: The domains that have had an event since they were last detached.
         self._seen: set[bytes] = set()
         self._error: Error | None = None
         self._is_reading = False
-        #: The token of the background thread, once it has started.
-        self._token: CData | None = None
         #: The open Clock. The events of other domains go to ``next_clock_event``.
         self.reader: Reader | None = None
         #: The Clock that last took the event that ended it.
@@ -61,6 +61,7 @@ class ClockEvents:
         self.detaching: set[bytes] = set()
         self.interrupted: set[bytes] = set()
         self.interruptions: Counter[bytes] = Counter()
+        #: Never taken on the main thread, where a signal handler's call would wait for it.
         self.lock = threading.RLock()
         self.waiters = Waiters()
 
@@ -69,6 +70,15 @@ class ClockEvents:
         out = Owner("nx_domain_clock", official.nx_domain_clock_release)
         check(official.nx_session_domain_clock(self._session, domain, len(domain), out.address))
         return out.pointer if out else None
+
+    def detach(self, domain: bytes, run: Callable[[], bool]) -> bool:
+        """Run a DETACH. If that is interrupted, readers watch for its effect."""
+        self.detaching.add(domain)
+        self.waiters.wake()
+        completed = run()
+        self.finish_detaching()
+        self.detaching.discard(domain)
+        return completed
 
     def finish_detaching(self) -> None:
         """Forget the clocks whose DETACH has taken effect."""
@@ -86,16 +96,10 @@ class ClockEvents:
             if error is not None:
                 raise error
             if not self._is_reading:
-                self._token = adopt(official.nx_cancel_new(), official.nx_cancel_free)
-                threading.Thread(
-                    target=self._follow, args=[self._token], name="nervix-clocks", daemon=True
-                ).start()
+                token = adopt(official.nx_cancel_new(), official.nx_cancel_free)
+                self._trigger_at_close(token)
+                start_reader("nervix-clocks", self._follow, token)
                 self._is_reading = True
-
-    def stop(self) -> None:
-        """End the background thread."""
-        if self._token is not None:
-            official.nx_cancel_trigger(self._token)
 
     def next(self, reader: Reader | None, token: CData) -> CData | None:
         """Take the next event of a Clock, or else of any other domain. None ends a Clock."""
@@ -119,7 +123,7 @@ class ClockEvents:
                 finally:
                     self._stop_reading(None)
 
-    def unread(self, event: CData) -> None:
+    def unread(self, event: CData) -> CData:
         """Put an event that was taken first in line, unless a newer one has replaced it."""
         domain, kind = key = _key_of(event)
         with self.lock:
@@ -129,6 +133,7 @@ class ClockEvents:
             elif kind == ClockEventKind.ENDED and self._ended_reader is not None:
                 self._ended_reader.last_event = event
         self.waiters.wake()
+        return NULL
 
     def sleep(self, sleeper: Sleeper, seconds: float = math.inf) -> None:
         """Wait for an event, or for a DETACH to take effect."""

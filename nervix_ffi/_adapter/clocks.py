@@ -11,23 +11,13 @@ from typing import TYPE_CHECKING
 from nervix_ffi._adapter.calls import Sleeper, check_token
 from nervix_ffi._adapter.clock_events import Reader
 from nervix_ffi._adapter.routing import replacement
-from nervix_ffi._adapter.sessions import (
-    nx_execution_free,
-    nx_session_execute,
-    prepare_in,
-    session_state,
-)
-from nervix_ffi._native.library import (
-    ffi,
-    official,
-)
+from nervix_ffi._adapter.sessions import prepare, session_state
+from nervix_ffi._native.library import ffi, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._results.clock_events import PACING
 from nervix_ffi.enums import ClockState
-from nervix_ffi.errors import (
-    RejectedError,
-)
+from nervix_ffi.errors import RejectedError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -41,15 +31,14 @@ _clock_keys = count(1)
 def nxx_session_clock(
     session: CData, domain: bytes, _length: int, token: CData, out: CData
 ) -> CData:
-    clocks = session_state(session).clocks
+    state = session_state(session)
+    state.clean_up(token)
+    clocks = state.clocks
     clocks.finish_detaching()
     _check_no_reader(clocks.reader)
     if clocks.read(domain) is None:
-        query = b"ATTACH DOMAIN CLOCK;"
-        attach = Owner("nx_execution", nx_execution_free)
         outcome = Owner("nx_outcome", official.nx_outcome_free)
-        prepare_in(session, domain, query, token, attach.address)
-        nx_session_execute(session, attach.pointer, token, outcome.address)
+        state.execute(prepare(state, "ATTACH DOMAIN CLOCK;", domain), token, outcome.address)
         if clocks.read(domain) is None:  # A refusal as already attached is a success.
             (message,) = call_with_outputs(official.nx_outcome_message, outcome.pointer, out="text")
             raise RejectedError(f"the clock of {domain.decode()} was not attached: {message}")
@@ -78,7 +67,6 @@ def _next_event(session: CData, reader: Reader | None, token: CData, out: CData)
 @replacement
 def nxx_clock_read(clock: CData, out: CData) -> CData:
     session, reader = _clock_readers[address_of(clock)]
-    session_state(session).clocks.finish_detaching()
     if not reader.ended:
         check(official.nx_session_domain_clock(session, reader.domain, len(reader.domain), out))
     return NULL

@@ -8,22 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._adapter.routing import REPLACEMENTS, replacement
-from nervix_ffi._adapter.sessions import (
-    adopt_session,
-)
-from nervix_ffi._native.library import (
-    library,
-    official,
-)
-from nervix_ffi._native.marshal import (
-    NULL,
-    check,
-    unsupported_error,
-)
+from nervix_ffi._adapter.sessions import adopt_session
+from nervix_ffi._native.library import library, official
+from nervix_ffi._native.marshal import NULL, check, unsupported_error
 from nervix_ffi._native.owner import address_of, adopt
-from nervix_ffi.errors import (
-    InvalidArgumentError,
-)
+from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData

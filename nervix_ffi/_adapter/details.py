@@ -6,12 +6,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.routing import REPLACEMENTS, replacement
-from nervix_ffi._native.library import (
-    official,
-)
-from nervix_ffi._native.marshal import (
-    check,
-)
+from nervix_ffi._native.library import official
+from nervix_ffi._native.marshal import check
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData

@@ -1,4 +1,4 @@
-"""Ledgers, for a library in which a batch holds its credit until its outcome is taken (B-14).
+"""The ledger, for a library in which a batch holds its credit until its outcome is taken (B-14).
 
 There is no thread: every call takes the outcomes that have arrived, and a waiting call polls.
 """
@@ -6,97 +6,57 @@ There is no thread: every call takes the outcomes that have arrived, and a waiti
 from __future__ import annotations
 
 import math
-import os
 import threading
 import time
-from collections.abc import Callable
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator
 from dataclasses import astuple, dataclass, field, replace
-from functools import cached_property
-from itertools import count
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 
-from nervix_ffi._adapter.batches import to_stream
-from nervix_ffi._adapter.calls import POLL_INTERVAL_MS, check_token
-from nervix_ffi._adapter.routing import replacement
+from nervix_ffi._adapter.batches import read_grant, to_stream
+from nervix_ffi._adapter.calls import check_token
+from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.library import ffi, official
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import NULL, call_with_outputs, check
-from nervix_ffi._native.owner import Owner, address_of
-from nervix_ffi._results.submission import (
-    RowCounts,
-    SubmissionOutcome,
-    least_certain,
-    read_submission_outcome,
-    status_of,
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
+from nervix_ffi._native.owner import Owner
+from nervix_ffi._results.ledger import Flush, Group, Ledger, Ticket
+from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, least_certain, status_of
+from nervix_ffi._util.enum import E, enum_or_int
+from nervix_ffi.enums import (
+    BatchDefect,
+    ErrorKind,
+    ProcessingFailure,
+    SubmissionRefusal,
+    SubmissionResult,
+    SubmissionUncertainty,
 )
-from nervix_ffi.enums import ErrorKind, SubmissionResult, SubmissionUncertainty
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: These three are as in the bundled library.
+#: The library can wait for only one batch. This is how long a later one can go unnoticed.
+POLL_INTERVAL_MS = 5
+
+#: These four are as in the bundled library.
 MAX_LISTED = 100
+MAX_CREDIT = 1024
 WARNING_INTERVAL_S = 10.0
 _ABANDONED = SubmissionOutcome(
     SubmissionResult.OUTCOME_UNKNOWN,
     "it was still in flight when the wait for it ended",
     uncertainty=SubmissionUncertainty.INTERRUPTED,
 )
-_MAX_CREDIT = 1024
-
-#: The object behind each pointer that the binding owns.
-_objects: dict[int, Any] = {}
-_addresses = count(1)
-
-
-def _put(out: CData, value: object) -> CData:
-    address = next(_addresses)
-    _objects[address] = value
-    out[0] = ffi.cast("void *", address)
-    return NULL
-
-
-def _get(pointer: CData) -> Any:
-    return _objects[address_of(pointer)]
-
-
-def _free(pointer: CData) -> None:
-    del _objects[address_of(pointer)]
-
-
-@dataclass(eq=False)
-class _Group:
-    ledger: _Ledger
-    #: The tags of the finished batches, in order.
-    finished: dict[int, None] = field(default_factory=dict)
-    rows: RowCounts = field(default_factory=RowCounts)
-    closed: bool = False
-
-
-@dataclass(eq=False)
-class _Batch:
-    ledger: _Ledger
-    group: _Group | None = None
-    tag: int = 0
-    rows: int = 0
-    identity: int = 0
-    outcome: SubmissionOutcome | None = None
-    dismissed: bool = False
-    #: Its number among the ledger's failures. Zero if it is not one, or was dismissed.
-    failure: int = 0
-
-    @cached_property
-    def message(self) -> CData:
-        assert self.outcome is not None
-        return ffi.from_buffer("uint8_t[]", self.outcome.message.encode())
 
 
 @dataclass(eq=False)
 class _Credit:
     """A batch whose outcome the library still has."""
 
-    #: Keeps the native producer alive, across a close or a reopen (P-7).
+    #: Keeps the native producer alive after it is closed (P-7).
     producer: CData
     native_identity: int
     size: int
@@ -111,123 +71,129 @@ class _Failures:
     """Failed batches. Beyond the first ones, they are only counted."""
 
     counts: RowCounts = field(default_factory=RowCounts)
-    listed: tuple[_Batch, ...] = ()
+    listed: tuple[_Ticket, ...] = ()
     #: The latest of each kind, to stand for those that are only counted.
-    latest: dict[str, _Batch] = field(default_factory=dict)
+    latest: dict[str, _Ticket] = field(default_factory=dict)
 
-    def add(self, batch: _Batch, outcome: SubmissionOutcome) -> _Failures:
-        listed = (*self.listed, batch)[:MAX_LISTED]
-        latest = {**self.latest, status_of(outcome): batch}
+    def add(self, ticket: _Ticket, outcome: SubmissionOutcome) -> _Failures:
+        listed = (*self.listed, ticket)[:MAX_LISTED]
+        latest = {**self.latest, status_of(outcome): ticket}
         return _Failures(self.counts + RowCounts._of(outcome, 1), listed, latest)
 
-    def remove(self, batch: _Batch) -> _Failures:
-        listed = tuple(other for other in self.listed if other is not batch)
-        return replace(self, counts=self.counts + RowCounts._of(batch.outcome, -1), listed=listed)
+    def remove(self, ticket: _Ticket) -> _Failures:
+        listed = tuple(other for other in self.listed if other is not ticket)
+        return replace(self, counts=self.counts + RowCounts._of(ticket.outcome, -1), listed=listed)
 
     def __len__(self) -> int:
         return sum(astuple(self.counts))
 
 
-@dataclass(eq=False)
-class _Flush:
-    ledger: _Ledger
-    #: The identity of the last batch that it waits for.
-    last: int
-    #: The ledger's last failure when the flush was read. It then collects the later ones.
-    read_at: int | None = None
-    listed: list[_Batch] = field(default_factory=list)
-    freed: bool = False
+class EmulatedLedger(Ledger):
+    """Its tickets refer to it weakly, because a cycle would keep the session connected."""
 
-    def answers_for(self, batch: _Batch) -> bool:
-        """Return whether dismissing a failed batch makes no difference to this flush."""
-        if self.read_at is None:
-            return batch.identity <= self.last
-        return batch.failure <= self.read_at
-
-
-class _Ledger:
-    def __init__(self, name: str) -> None:
-        self.name = name
+    def _open(self, producer: CData) -> CData:
         self.last_identity = 0
-        self.credit: dict[_Batch, _Credit] = {}
+        self.credit: dict[_Ticket, _Credit] = {}
+        #: The submits that wait for credit, in order.
+        self.queue: dict[_Ticket, None] = {}
         self.last_failure = 0
         self.last_reported = 0
         self.unreported = _Failures()
         #: Each flush has its own failures, so that one cannot hide them from another.
-        self.flushes: dict[_Flush, _Failures] = {}
-        self.has_new_failures = False
-        self.quiet_until = -math.inf
-        #: The submits that wait for credit, in order.
-        self.queue: dict[_Batch, None] = {}
-        self._pid = os.getpid()
-        self._lock = threading.RLock()  # A signal handler may call while it is held.
+        self.flushes: dict[weakref.ref[_Flush], _Failures] = {}
+        #: The dismissed and the acknowledged. Ctrl-C could follow the release of a lock.
+        self.reported: deque[_Ticket | _Flush] = deque()
+        self._warned_failure = 0
+        self._quiet_until = -math.inf
+        self._lock = threading.RLock()
+        return NULL
 
-    @property
-    def inherited(self) -> bool:
-        return os.getpid() != self._pid
+    def new_ticket(self) -> Ticket:
+        self.lock()  # Raises now, because the submit runs on a worker.
+        is_due = self.last_failure > self._warned_failure and time.monotonic() >= self._quiet_until
+        if is_due and self.try_collect() and self.unreported:
+            self._quiet_until = time.monotonic() + WARNING_INTERVAL_S
+            self._warn("has failed batches")
+        return _Ticket(self)
 
-    @property
+    def new_group(self) -> Group:
+        return _Group(self)
+
+    def begin_flush(self, *, closes: bool = False) -> Flush:
+        return _Flush(self)
+
+    def pending(self) -> Iterator[Ticket]:
+        if self.try_collect():
+            yield from sorted({*self.in_flight(), *self.unreported.listed}, key=_Ticket.identity)
+
+    def report_batches(self, event: str) -> None:
+        if self.try_collect():
+            unclaimed = [each for each in self.in_flight() if not (each.dismissed or each.group)]
+            self._warn(f"{event} with unfinished batches", len(unclaimed))
+
     def lock(self) -> threading.RLock:
-        if self.inherited:
+        """Return the lock. Raises if waiting for it, here or on a worker, would never end."""
+        if self.is_inherited:
             raise ClosedError("the producer was opened before the fork; open a new one")
+        if self._is_locked_here():
+            raise unsupported_error("a producer's call from a handler that interrupted another one")
         return self._lock
 
-    def in_flight(self) -> list[_Batch]:
-        return [batch for batch in self.credit.copy() if batch.outcome is None]
+    def _is_locked_here(self) -> bool:
+        return self._lock._is_owned()  # type: ignore[attr-defined,no-any-return]
+
+    def try_collect(self) -> bool:
+        """Collect, unless this interrupts a collection. Return False in a forked child."""
+        if not (self.is_inherited or self._is_locked_here()):
+            with self._lock:
+                self.collect()
+        return not self.is_inherited
 
     def collect(self) -> None:
         """Take the outcomes that have arrived. The next call completes an interrupted one."""
-        if self.inherited:
-            return
-        with self.lock:
-            resolved: dict[CData, set[int]] = {}
-            for batch, credit in self.credit.copy().items():
-                if not (credit.taken or credit.rejoined):
-                    if credit.producer not in resolved:
-                        resolved[credit.producer] = _list_resolved(credit.producer)
-                    if credit.native_identity in resolved[credit.producer]:
-                        arguments = credit.producer, credit.native_identity, credit.taken.address
-                        check(official.nx_producer_release(*arguments))
-                if credit.taken:
-                    self.resolve(batch, read_submission_outcome(credit.taken.pointer))
-                    self.credit.pop(batch, None)
+        while self.reported:
+            self.reported[0].mark_reported(self)
+            self.reported.popleft()
+        resolved = None
+        for ticket, credit in self.credit.copy().items():
+            if not (credit.taken or credit.rejoined):
+                resolved = _list_resolved(credit.producer) if resolved is None else resolved
+                if credit.native_identity in resolved:
+                    arguments = credit.producer, credit.native_identity, credit.taken.address
+                    check(official.nx_producer_release(*arguments))
+            if credit.taken:
+                self.resolve(ticket, _read_outcome(credit.taken.pointer))
+                del self.credit[ticket]
 
-    def resolve(self, batch: _Batch, outcome: SubmissionOutcome) -> None:
-        if batch.outcome is not None:
+    def resolve(self, ticket: _Ticket, outcome: SubmissionOutcome) -> None:
+        # No call separates the assignments from the last line, so Ctrl-C cannot either.
+        if ticket.outcome is not None:
             return
-        if (group := batch.group) is not None:
-            if batch.tag not in group.finished:
-                rows = group.rows + RowCounts._of(outcome, batch.rows)
-                group.finished[batch.tag] = None
-                group.rows = rows
-        elif not (outcome.completed or batch.dismissed):
-            unreported = self.unreported.add(batch, outcome)
-            flushes = {flush: seen.add(batch, outcome) for flush, seen in self.live_flushes()}
-            # No call separates these lines from the last one, so Ctrl-C cannot either.
+        if ticket.group is not None:
+            if (group := ticket.group()) is not None:
+                group.rows += RowCounts._of(outcome, ticket.rows)
+                group.finished[ticket.key] = None
+        elif not (outcome.completed or ticket.dismissed):
+            unreported = self.unreported.add(ticket, outcome)
+            flushes = {key: seen.add(ticket, outcome) for key, seen in self.flushes.items()}
             self.unreported = unreported
             self.flushes = flushes
-            batch.failure = self.last_failure = self.last_failure + 1
-            self.has_new_failures = True
-        batch.outcome = outcome
+            ticket.failure = self.last_failure = self.last_failure + 1
+        ticket.outcome = outcome
 
-    def dismiss(self, batch: _Batch) -> None:
-        batch.dismissed = True
-        if batch.failure:
-            is_reported = batch.failure <= self.last_reported
-            unreported = self.unreported if is_reported else self.unreported.remove(batch)
-            self.flushes = {
-                flush: seen if flush.answers_for(batch) else seen.remove(batch)
-                for flush, seen in self.live_flushes()
-            }
-            self.unreported = unreported
-            batch.failure = 0
+    def in_flight(self) -> list[_Ticket]:
+        return [ticket for ticket in self.credit.copy() if ticket.outcome is None]
 
-    def live_flushes(self) -> list[tuple[_Flush, _Failures]]:
-        return [(flush, seen) for flush, seen in self.flushes.copy().items() if not flush.freed]
+    def waiting_for(self, ready: Callable[[], object], consequence: str) -> Callable[..., CData]:
+        """Return a ``wait_function``."""
+        self.lock()  # Raises now, because the function runs on a worker.
+        return partial(self.wait_until, ready, consequence)
 
-    def wait(self, ready: Callable[[], object], token: CData, consequence: str) -> CData:
+    def wait_until(
+        self, ready: Callable[[], object], consequence: str, _: CData, token: CData
+    ) -> CData:
         while True:
-            with self.lock:
+            with self.lock():
                 self.collect()
                 if ready():
                     return NULL
@@ -240,7 +206,7 @@ class _Ledger:
 
     def _rejoin_oldest(self) -> None:
         """Wait briefly for the oldest batch, or sleep if another thread does."""
-        with self.lock:
+        with self.lock():
             oldest = next(iter(self.credit.values()), None)
             credit = None if oldest is None or oldest.rejoined or oldest.taken else oldest
             if credit is not None:
@@ -261,8 +227,8 @@ class _Ledger:
         finally:
             credit.rejoined = False
 
-    def warn(self, event: str, in_flight: int = 0) -> None:
-        self.has_new_failures = False
+    def _warn(self, event: str, in_flight: int = 0) -> None:
+        self._warned_failure = self.last_failure
         if self.unreported or in_flight:
             counts = self.unreported.counts + RowCounts(unknown=in_flight)
             extra = {name: getattr(counts, name) for name in ("not_admitted", "failed", "unknown")}
@@ -273,266 +239,208 @@ class _Ledger:
             )
 
 
-def _list_resolved(producer: CData) -> set[int]:
-    identities = ffi.new("uint64_t[]", _MAX_CREDIT)
-    resolved = ffi.new("bool[]", _MAX_CREDIT)
-    length = ffi.new("size_t *")
-    check(official.nx_producer_pending(producer, identities, resolved, _MAX_CREDIT, length))
-    return {identities[index] for index in range(min(length[0], _MAX_CREDIT)) if resolved[index]}
+class _Ticket(Ticket):
+    def __init__(
+        self, ledger: EmulatedLedger, group: _Group | None = None, key: int = 0, rows: int = 0
+    ) -> None:
+        super().__init__(NULL)
+        self._ledger: EmulatedLedger = weakref.proxy(ledger)
+        self._identity = 0
+        self.group = None if group is None else weakref.ref(group)
+        self.key = key
+        self.rows = rows
+        self.outcome: SubmissionOutcome | None = None
+        self.dismissed = False
+        #: Its number among the ledger's failures. Zero if it is not one, or was dismissed.
+        self.failure = 0
 
+    @property
+    def wait_function(self) -> Callable[..., CData]:
+        consequence = "the batch is still in flight; do not send it again"
+        return self._ledger.waiting_for(lambda: self.outcome, consequence)
 
-@replacement
-def nxx_producer_ledger(producer: CData, name: bytes, name_len: int, out: CData) -> CData:
-    return _put(out, _Ledger(name.decode()))
+    def submit(self, producer: CData, batch: CData, token: CData) -> CData:
+        stream, size = to_stream(producer, batch)
+        return self.submit_ipc(producer, stream, size, token)
 
+    def submit_ipc(self, producer: CData, stream: CData, size: int, token: CData) -> CData:
+        ledger = self._ledger
+        group = self.group() if self.group else None
+        grant = read_grant(producer)
 
-@replacement
-def nxx_ledger_submission(pointer: CData, out: CData) -> CData:
-    ledger: _Ledger = _get(pointer)
-    is_due = ledger.has_new_failures and ledger.unreported and not ledger.inherited
-    if is_due and time.monotonic() >= ledger.quiet_until:
-        ledger.quiet_until = time.monotonic() + WARNING_INTERVAL_S
-        ledger.warn("has failed batches")
-    return _put(out, _Batch(ledger))
+        def has_credit() -> bool:
+            # The library's own wait for credit would never end, because it takes no outcomes.
+            if group is not None and group.closed:
+                raise ClosedError("nothing was submitted: its group of batches was closed")
+            sizes = [credit.size for credit in ledger.credit.values()]
+            fits = len(sizes) < grant.batches and sum(sizes) + size <= grant.bytes
+            is_invalid = not 0 < size <= grant.max_batch_bytes  # It is refused without a wait.
+            return is_invalid or (fits and next(iter(ledger.queue.copy())) is self)
 
-
-@replacement
-def nxx_ledger_pending(pointer: CData, after: int, out: CData) -> bool:
-    ledger: _Ledger = _get(pointer)
-    if not after:
-        ledger.collect()
-    batches = [*ledger.in_flight(), *ledger.unreported.listed]
-    later = [batch for batch in batches if batch.identity > after and not ledger.inherited]
-    if later:
-        _put(out, min(later, key=lambda batch: batch.identity))
-    return bool(later)
-
-
-@replacement
-def nxx_ledger_report(pointer: CData, event: bytes, event_len: int) -> CData:
-    ledger: _Ledger = _get(pointer)
-    with ledger.lock:
-        ledger.collect()
-        unclaimed = [batch for batch in ledger.in_flight() if not (batch.dismissed or batch.group)]
-    ledger.warn(event.decode(), len(unclaimed))
-    return NULL
-
-
-@replacement
-def nxx_producer_submit(producer: CData, submission: CData, batch: CData, token: CData) -> CData:
-    stream, length = to_stream(producer, batch)
-    return nxx_producer_submit_ipc(producer, submission, stream, length, token)
-
-
-@replacement
-def nxx_producer_submit_ipc(
-    producer: CData, submission: CData, stream: CData, size: int, token: CData
-) -> CData:
-    batch: _Batch = _get(submission)
-    ledger = batch.ledger
-    max_batches, max_bytes, _, max_size = call_with_outputs(
-        official.nx_producer_grant, producer, out="uint32_t uint64_t uint32_t uint64_t"
-    )
-
-    def has_credit() -> bool:
-        # The library's own wait for credit would never end, because it takes no outcomes.
-        if batch.group is not None and batch.group.closed:
-            raise ClosedError("nothing was submitted: its group of batches in flight was closed")
-        sizes = [credit.size for credit in ledger.credit.values() if credit.producer == producer]
-        fits = len(sizes) < max_batches and sum(sizes) + size <= max_bytes
-        is_invalid = not 0 < size <= max_size  # The library refuses it without waiting.
-        return is_invalid or (fits and next(iter(ledger.queue.copy())) is batch)
-
-    try:
-        ledger.queue[batch] = None
-        ledger.wait(
-            has_credit,
-            token,
+        consequence = (
             "nothing was submitted, because batches in flight hold all the credit. Check that a "
-            "consumer acknowledges the rows, or increase credit_batches or credit_bytes",
+            "consumer acknowledges the rows, or increase credit_batches or credit_bytes"
         )
-        identity = ffi.new("uint64_t *")
-        check(official.nx_producer_submit_ipc(producer, stream, size, token, identity))
-        taken = Owner("nx_submission_outcome", official.nx_submission_outcome_free)
-        with ledger.lock:
-            batch.identity = ledger.last_identity = ledger.last_identity + 1
-            ledger.credit[batch] = _Credit(producer, identity[0], size, taken)
-            if batch.group is not None and batch.group.closed:
-                ledger.resolve(batch, _ABANDONED)
-        return NULL
-    finally:
-        ledger.queue.pop(batch, None)
+        try:
+            ledger.queue[self] = None
+            ledger.wait_until(has_credit, consequence, producer, token)
+            (identity,) = call_with_outputs(
+                official.nx_producer_submit_ipc, producer, stream, size, token, out="uint64_t"
+            )
+            taken = Owner("nx_submission_outcome", official.nx_submission_outcome_free)
+            with ledger.lock():
+                self._identity = ledger.last_identity = ledger.last_identity + 1
+                ledger.credit[self] = _Credit(producer, identity, size, taken)
+                if group is not None and group.closed:
+                    ledger.resolve(self, _ABANDONED)
+            return NULL
+        finally:
+            ledger.queue.pop(self, None)
+
+    def identity(self) -> int:
+        return self._identity
+
+    def read(self) -> SubmissionOutcome | None:
+        if self.outcome is None:
+            self._ledger.try_collect()
+        return self.outcome
+
+    def read_rows(self, schema: object) -> None:
+        return None
+
+    def dismiss(self) -> None:
+        call_atomically(self._ledger.reported.append, self)
+
+    def mark_reported(self, ledger: EmulatedLedger) -> None:
+        self.dismissed = True
+        if self.failure:
+            unreported = ledger.unreported
+            if self.failure > ledger.last_reported:
+                unreported = unreported.remove(self)
+            ledger.flushes = {
+                key: seen if flush.answers_for(self) else seen.remove(self)
+                for key, seen in ledger.flushes.items()
+                if (flush := key()) is not None
+            }
+            ledger.unreported = unreported
+            self.failure = 0
 
 
-@replacement
-def nxx_submission_identity(submission: CData) -> int:
-    return int(_get(submission).identity)
+class _Flush(Flush):
+    def __init__(self, ledger: EmulatedLedger) -> None:
+        self.pointer = NULL
+        self._ledger: EmulatedLedger = weakref.proxy(ledger)
+        #: The ledger's last failure when the flush was read. It then collects the later ones.
+        self._read_at: int | None = None
+        with ledger.lock():
+            ledger.collect()
+            #: The identity of the last batch that it waits for.
+            self._last = ledger.last_identity
+            others = {key: seen for key, seen in ledger.flushes.items() if key() is not None}
+            ledger.flushes = {**others, weakref.ref(self): ledger.unreported}
+
+    @property
+    def wait_function(self) -> Callable[..., CData]:
+        return self._ledger.waiting_for(
+            lambda: all(ticket.identity() > self._last for ticket in self._ledger.in_flight()),
+            "batches are still in flight; do not send them again",
+        )
+
+    def answers_for(self, ticket: _Ticket) -> bool:
+        """Return whether dismissing a failed batch makes no difference to this flush."""
+        if self._read_at is None:
+            return ticket.identity() <= self._last
+        return ticket.failure <= self._read_at
+
+    def read(self) -> tuple[SubmissionOutcome, int, list[Ticket]] | None:
+        ledger = self._ledger
+        with ledger.lock():
+            ledger.collect()
+            failures = ledger.flushes[weakref.ref(self)]
+            ledger.flushes[weakref.ref(self)] = _Failures()
+            self._read_at = ledger.last_failure
+        if not failures:
+            return None
+        listed = sorted(failures.listed, key=_Ticket.identity)
+        counted = [each for kind, each in failures.latest.items() if getattr(failures.counts, kind)]
+        tickets = {each.outcome: each for each in [*listed, *counted] if each.outcome is not None}
+        outcome = least_certain(tickets)
+        return outcome, len(failures), [*listed] or [tickets[outcome]]
+
+    def acknowledge(self) -> None:
+        call_atomically(self._ledger.reported.append, self)
+
+    def mark_reported(self, ledger: EmulatedLedger) -> None:
+        if self._read_at is not None and self._read_at > ledger.last_reported:
+            ledger.unreported = ledger.flushes[weakref.ref(self)]
+            ledger.last_reported = self._read_at
 
 
-@replacement
-def nxx_submission_wait(submission: CData, token: CData) -> CData:
-    batch: _Batch = _get(submission)
-    consequence = "the batch is still in flight; do not send it again"
-    return batch.ledger.wait(lambda: batch.outcome, token, consequence)
+class _Group(Group):
+    _ledger: EmulatedLedger
+
+    def __init__(self, ledger: EmulatedLedger) -> None:
+        super().__init__(ledger, NULL)
+        #: The keys of the finished batches, in order.
+        self.finished: dict[int, None] = {}
+        self.rows = RowCounts()
+        self.closed = False
+
+    @property
+    def wait_function(self) -> Callable[..., CData]:
+        consequence = "no batch has finished"
+        return self._ledger.waiting_for(lambda: self.finished or self.closed, consequence)
+
+    def new_ticket(self, key: int, rows: int) -> Ticket:
+        self._ledger.lock()  # Raises now, because the submit runs on a worker.
+        return _Ticket(self._ledger, self, key, rows)
+
+    def next(self, taken: int) -> int:
+        if self._ledger.is_inherited:
+            return 0
+        with self._ledger.lock():
+            self.finished.pop(taken, None)
+            self._ledger.collect()
+            return next(iter(self.finished), 0)
+
+    def counts(self) -> RowCounts:
+        self._ledger.try_collect()
+        return self.rows
+
+    def close(self) -> None:
+        with self._ledger.lock():
+            self._ledger.collect()
+            self.closed = True
+            for ticket in self._ledger.in_flight():
+                if ticket.group is not None and ticket.group() is self:
+                    self._ledger.resolve(ticket, _ABANDONED)
 
 
-@replacement
-def nxx_submission_result(submission: CData) -> int:
-    batch: _Batch = _get(submission)
-    if batch.outcome is None:
-        batch.ledger.collect()
-    return 0 if batch.outcome is None else batch.outcome.result
+def _list_resolved(producer: CData) -> set[int]:
+    identities = ffi.new("uint64_t[]", MAX_CREDIT)
+    resolved = ffi.new("bool[]", MAX_CREDIT)
+    (length,) = call_with_outputs(
+        official.nx_producer_pending, producer, identities, resolved, MAX_CREDIT, out="size_t"
+    )
+    return {identities[index] for index in range(min(length, MAX_CREDIT)) if resolved[index]}
 
 
-@replacement
-def nxx_submission_failure(
-    submission: CData, cause: CData, defect: CData, message: CData, message_len: CData
-) -> bool:
-    batch: _Batch = _get(submission)
-    outcome = batch.outcome
-    if outcome is None or outcome.completed:
-        return False
-    cause[0] = outcome.refusal or outcome.failure or outcome.uncertainty or 0
-    defect[0] = outcome.defect or 0
-    message[0] = batch.message
-    message_len[0] = len(batch.message)
-    return True
+def _read_outcome(outcome: CData) -> SubmissionOutcome:
+    def detail(name: str, kind: type[E], c_type: str) -> E | int:
+        function = getattr(official, f"nx_submission_outcome_{name}")
+        return enum_or_int(kind, *call_with_outputs(function, outcome, out=c_type))
 
-
-@replacement
-def nxx_submission_ipc(submission: CData, ipc: CData, ipc_len: CData) -> bool:
-    return False
-
-
-@replacement
-def nxx_submission_dismiss(submission: CData) -> None:
-    batch: _Batch = _get(submission)
-    if not batch.ledger.inherited:
-        with batch.ledger.lock:
-            batch.ledger.dismiss(batch)
-
-
-@replacement
-def nxx_ledger_group(ledger: CData, out: CData) -> CData:
-    return _put(out, _Group(_get(ledger)))
-
-
-@replacement
-def nxx_group_submission(pointer: CData, tag: int, rows: int, out: CData) -> CData:
-    group: _Group = _get(pointer)
-    return _put(out, _Batch(group.ledger, group, tag, rows))
-
-
-@replacement
-def nxx_group_next(pointer: CData, taken: int) -> int:
-    group: _Group = _get(pointer)
-    if group.ledger.inherited:
-        return 0
-    with group.ledger.lock:
-        group.finished.pop(taken, None)
-        group.ledger.collect()
-        return next(iter(group.finished), 0)
-
-
-@replacement
-def nxx_group_wait(pointer: CData, token: CData) -> CData:
-    group: _Group = _get(pointer)
-    return group.ledger.wait(lambda: group.finished or group.closed, token, "no batch has finished")
-
-
-@replacement
-def nxx_group_rows(pointer: CData, *outputs: CData) -> CData:
-    group: _Group = _get(pointer)
-    group.ledger.collect()
-    for output, rows in zip(outputs, astuple(group.rows)):
-        output[0] = rows
-    return NULL
-
-
-@replacement
-def nxx_group_close(pointer: CData) -> CData:
-    group: _Group = _get(pointer)
-    with group.ledger.lock:
-        group.ledger.collect()
-        group.closed = True
-        for batch in group.ledger.in_flight():
-            if batch.group is group:
-                group.ledger.resolve(batch, _ABANDONED)
-    return NULL
-
-
-@replacement
-def nxx_ledger_flush(pointer: CData, group: CData, closes: bool, out: CData) -> CData:
-    ledger: _Ledger = _get(pointer)
-    with ledger.lock:
-        flush = _Flush(ledger, ledger.last_identity)
-        _put(out, flush)
-        ledger.flushes = {**dict(ledger.live_flushes()), flush: ledger.unreported}
-    return NULL
-
-
-@replacement
-def nxx_flush_wait(pointer: CData, token: CData) -> CData:
-    flush: _Flush = _get(pointer)
-
-    def is_done() -> bool:
-        return all(batch.identity > flush.last for batch in flush.ledger.in_flight())
-
-    return flush.ledger.wait(is_done, token, "batches are still in flight; do not send them again")
-
-
-@replacement
-def nxx_flush_read(pointer: CData, total: CData, example: CData) -> CData:
-    flush: _Flush = _get(pointer)
-    ledger = flush.ledger
-    with ledger.lock:
-        later = _Failures()
-        failures = ledger.flushes[flush]
-        ledger.flushes[flush] = later
-        flush.read_at = ledger.last_failure
-    flush.listed = sorted(failures.listed, key=lambda batch: batch.identity)
-    counted = [batch for kind, batch in failures.latest.items() if getattr(failures.counts, kind)]
-    if batches := {b.outcome: b for b in [*flush.listed, *counted] if b.outcome is not None}:
-        _put(example, batches[least_certain(batches)])
-    total[0] = len(failures)
-    return NULL
-
-
-@replacement
-def nxx_flush_failure(pointer: CData, index: int, out: CData) -> bool:
-    listed = _get(pointer).listed
-    if index < len(listed):
-        _put(out, listed[index])
-    return index < len(listed)
-
-
-@replacement
-def nxx_flush_acknowledge(pointer: CData) -> None:
-    flush: _Flush = _get(pointer)
-    ledger = flush.ledger
-    with ledger.lock:
-        if flush.read_at is not None and flush.read_at > ledger.last_reported:
-            ledger.last_reported = flush.read_at
-            ledger.unreported = ledger.flushes[flush]
-
-
-@replacement
-def nxx_ledger_free(pointer: CData) -> None:
-    _get(pointer).credit.clear()  # Releases the native producers now, despite the cycle.
-    _free(pointer)
-
-
-@replacement
-def nxx_submission_free(pointer: CData) -> None:
-    _free(pointer)
-
-
-@replacement
-def nxx_group_free(pointer: CData) -> None:
-    _free(pointer)
-
-
-@replacement
-def nxx_flush_free(pointer: CData) -> None:
-    _get(pointer).freed = True  # A finalizer must not wait for the ledger's lock.
-    _free(pointer)
+    result = enum_or_int(SubmissionResult, official.nx_submission_outcome_result(outcome))
+    if result == SubmissionResult.COMPLETED:
+        return SubmissionOutcome(result)
+    (message,) = call_with_outputs(official.nx_submission_outcome_message, outcome, out="text")
+    refusal = defect = failure = uncertainty = None
+    if result == SubmissionResult.NOT_ADMITTED:
+        refusal = detail("refusal", SubmissionRefusal, "nx_submission_refusal")
+        if refusal == SubmissionRefusal.INVALID_BATCH:
+            defect = detail("defect", BatchDefect, "nx_batch_defect")
+    elif result == SubmissionResult.PROCESSING_FAILED:
+        failure = detail("failure", ProcessingFailure, "nx_processing_failure")
+    elif result == SubmissionResult.OUTCOME_UNKNOWN:
+        uncertainty = detail("uncertainty", SubmissionUncertainty, "nx_submission_uncertainty")
+    return SubmissionOutcome(result, message, refusal, defect, failure, uncertainty)

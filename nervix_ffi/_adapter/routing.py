@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -15,15 +16,9 @@ from nervix_ffi._native.library import (
     official,
     unsupported,
 )
-from nervix_ffi._native.marshal import (
-    NULL,
-    read_error,
-    unsupported_error,
-)
-from nervix_ffi._native.owner import adopt
-from nervix_ffi.errors import (
-    Error,
-)
+from nervix_ffi._native.marshal import NULL, read_error, unsupported_error
+from nervix_ffi._native.owner import Owner, address_of, adopt
+from nervix_ffi.errors import ClosedError, Error
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -40,6 +35,57 @@ _SESSION_TYPES = {
     *("nx_producer", "nx_consumer", "nx_delivery"),
     *("nxx_connect_options", "nxx_prepare_options", "nxx_subscription", "nxx_clock"),
 }
+
+_LOADER_PID = os.getpid()
+
+#: The forked process that created an object, by address. Inherited addresses are never reused.
+_creators: dict[int, int] = {}
+
+#: The functions of the other library, without the check of the process.
+unguarded = dict(vars(official))
+
+
+def is_inherited(pointer: CData) -> bool:
+    """Return whether an object of the other library was created before the fork."""
+    return _creators.get(address_of(pointer), _LOADER_PID) != os.getpid()
+
+
+def check_process(pointer: CData) -> None:
+    """Raise for an inherited object. A call would wait for threads that this process lacks."""
+    if is_inherited(pointer):
+        raise ClosedError("the session was opened before the fork; open a new one in this process")
+
+
+def _is_object(c_type: Any) -> bool:
+    return bool(c_type.kind == "pointer" and c_type.item.kind == "struct")
+
+
+def _call_official(function: Any, *arguments: Any) -> object:
+    if os.getpid() == _LOADER_PID:
+        return function(*arguments)
+    signature = ffi.typeof(function)
+    passed = [pair for pair in zip(signature.args, arguments) if pair[1] != NULL]
+    for c_type, argument in passed:
+        if _is_object(c_type):
+            check_process(argument)
+    result = function(*arguments)
+    created = [out[0] for c_type, out in passed if _is_object(getattr(c_type, "item", c_type))]
+    for pointer in [*created, result] if _is_object(signature.result) else created:
+        _creators[address_of(pointer)] = os.getpid()
+    return result
+
+
+def _is_destructor(name: str) -> bool:
+    return name.endswith(("_free", "_release")) and name != "nx_producer_release"
+
+
+# Destructors stay C functions, which Ctrl-C cannot interrupt. Their owners check the process.
+Owner.abandon_after_fork()
+vars(official).update(
+    (name, partial(_call_official, function))
+    for name, function in unguarded.items()
+    if not _is_destructor(name)
+)
 
 
 def replacement(function: F) -> F:
@@ -81,7 +127,8 @@ def install() -> None:
             function = partial(_call_bundled, function)
         setattr(bundled, name, function)
         if name in REPLACEMENTS:
-            function = partial(_call_replacement, REPLACEMENTS[name])
+            function = REPLACEMENTS[name]
+            function = function if _is_destructor(name) else partial(_call_replacement, function)
         elif name.startswith("nx_") and not name.startswith("nx_batch_"):
             function = getattr(official, name)
         # Callers would pass the result of nx_batch_schema to the other library.

@@ -1,114 +1,239 @@
-"""Sessions and executions, whose state is inferred from the statements that they run."""
+"""Sessions, whose state is inferred from the statements that they run."""
 
 from __future__ import annotations
 
-import os
+import _thread
 import threading
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
-from nervix_ffi._adapter.calls import Sleeper, keep_unread, new_token, unread
+from nervix_ffi._adapter.calls import (
+    Sleeper,
+    keep_unread,
+    new_token,
+    read_item,
+    trigger_on_release,
+    unread,
+    wait,
+)
 from nervix_ffi._adapter.clock_events import ClockEvents
-from nervix_ffi._adapter.routing import replacement
-from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._native.library import (
-    compiled,
-    ffi,
-    library,
-    official,
-)
+from nervix_ffi._adapter.executions import Command, Execution, Transaction
+from nervix_ffi._adapter.routing import REPLACEMENTS, check_process, is_inherited, replacement
+from nervix_ffi._native.deadline import MIN_WAIT_S, NO_DEADLINE, Deadline
+from nervix_ffi._native.handle import TOKEN
+from nervix_ffi._native.library import compiled, ffi, library, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
-from nervix_ffi._native.owner import Owner, address_of, adopt
+from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._native.waker import Waiters
-from nervix_ffi._plexus.statements import split
-from nervix_ffi.enums import Disposition
-from nervix_ffi.errors import (
-    ClosedError,
-    Error,
-    UncertainError,
-    UnsupportedError,
-)
+from nervix_ffi.enums import EventKind, TransactionBinding
+from nervix_ffi.errors import Error, UncertainError, UnsupportedError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: How long an abandoned clock waits for its DETACH, which cannot run in the background.
-DETACH_TIMEOUT_S = 1.0
+#: How long an attempt to clean up may take, unless it is part of a call that has a timeout.
+CLEAN_UP_TIMEOUT_S = 2.0
 
 
-@dataclass
+@dataclass(eq=False)
+class Feed:
+    """The thread that reads a session's events for its one Subscription."""
+
+    name: str
+    #: A weak reference to the subscription's cursor.
+    reader: Callable[[], object]
+    token: CData = field(default_factory=lambda: new_token(NO_DEADLINE))
+    waiters: Waiters = field(default_factory=Waiters)
+    is_closed: bool = False
+    has_stopped: bool = False
+
+    @property
+    def is_open(self) -> bool:
+        """Whether its thread should continue."""
+        return not (self.is_closed or self.has_stopped) and self.reader() is not None
+
+    def close(self) -> None:
+        """End the thread, which then deletes the subscription."""
+        self.is_closed = True
+        official.nx_cancel_trigger(self.token)
+
+
 class SessionState:
     """The state of a session that the official interface does not report."""
 
-    #: Owns the native session, together with the thread of ``clocks``.
-    pointer: CData
-    #: The selected domain: empty if there is none, None if it is unknown.
-    domain: bytes | None
-    #: Incremented before and after each USE, so it is odd while one runs.
-    use_count: int = 0
-    use_lock: threading.Lock = field(default_factory=threading.Lock)
-    use_waiters: Waiters = field(default_factory=Waiters)
-    may_hold_transaction: bool = False
-    #: Whether a failed script could not revert its transaction.
-    must_revert: bool = False
-    pid: int = field(default_factory=os.getpid)
-    clocks: ClockEvents = field(init=False)
+    def __init__(self, pointer: CData, domain: bytes) -> None:
+        #: Owns the native session. The adapter's threads share it until they have ended.
+        self.pointer = pointer
+        #: The selected domain: empty if there is none, None if it is unknown.
+        self.domain: bytes | None = domain
+        #: Incremented before and after each USE, so it is odd while one runs.
+        self.use_count = 0
+        self.transaction = Transaction()
+        self.clocks = ClockEvents(pointer, partial(trigger_at_close, pointer, "clocks"))
+        #: The CREATE of each subscription that may be open, by name.
+        self.subscriptions: dict[str, Command] = {}
+        self.feed: Feed | None = None
+        #: The tokens of the running calls of ``next_event``.
+        self.event_readers: set[CData] = set()
+        #: The DELETE or DETACH of each subscription or clock that was abandoned.
+        self.unwanted: deque[Execution] = deque()
+        self._lock = threading.Lock()
+        self._lock_waiters = Waiters()
 
-    def __post_init__(self) -> None:
-        self.clocks = ClockEvents(self.pointer)
+    @contextmanager
+    def exclusively(self, token: CData) -> Iterator[None]:
+        """Serialize changes of the state. Only a waiting call, on its worker, may do so."""
+        with Sleeper(token, self._lock_waiters) as sleeper:
+            while not self._lock.acquire(blocking=False):
+                sleeper.sleep()
+        try:
+            yield
+        finally:
+            self._lock.release()
+            self._lock_waiters.wake()
+
+    def execute(self, execution: Execution, token: CData, out: CData | None = None) -> bool:
+        """Run a command, record what it changes, and return whether it completed."""
+        self.clocks.finish_detaching()
+        run = partial(self.transaction.run, execution, token, out)
+        if execution.selects is not None:
+            with self.exclusively(token):  # USEs are recorded in the order that they take effect.
+                return self._select(execution.selects.encode(), run)
+        if execution.kind.startswith("DETACH") and execution.command.domain:
+            return self.clocks.detach(execution.command.domain, run)
+        if execution.kind == "CREATE SUBSCRIPTION":
+            return self._subscribe(execution, run)
+        completed = run()
+        if execution.kind == "DELETE SUBSCRIPTION" and (completed or not self.transaction.begin):
+            self._forget_subscription(execution.name)
+        return completed
+
+    def _select(self, domain: bytes, run: Callable[[], bool]) -> bool:
+        self.use_count += 1
+        try:
+            if completed := run():
+                self.domain = domain
+            return completed
+        except BaseException:
+            self.domain = None
+            raise
+        finally:
+            self.use_count += 1
+
+    def _subscribe(self, execution: Execution, run: Callable[[], bool]) -> bool:
+        was_uncertain = execution.is_uncertain
+        was_held = execution.name in self.subscriptions
+        self.subscriptions.setdefault(execution.name, execution.command)
+        completed = False
+        try:
+            completed = run()
+        finally:
+            if completed:
+                self.subscriptions[execution.name] = execution.command
+            elif not (was_held or execution.is_uncertain):
+                self.subscriptions.pop(execution.name, None)
+        if was_uncertain and not completed:
+            # The official library sends it again, and the server refuses a name that is in use.
+            raise UncertainError(
+                "the subscription was refused, perhaps because the interrupted attempt opened it; "
+                "delete the subscription, then run this execution again"
+            )
+        return completed
+
+    def _forget_subscription(self, name: str) -> None:
+        self.subscriptions.pop(name, None)
+        if self.feed is not None and self.feed.name == name:
+            self.feed.close()
+        with suppress(Error):  # Discard its unread events, or its successor would get them.
+            while not self.subscriptions:
+                event = Owner("nx_event", official.nx_event_release)
+                token = new_token(Deadline(MIN_WAIT_S, None))
+                unread.pop(self.pointer, None)
+                check(official.nx_session_next_event(self.pointer, token, event.address))
+
+    def abandon_subscription(self, name: str) -> None:
+        """Have ``clean_up`` delete a subscription."""
+        if name in self.subscriptions:
+            self.unwanted.append(Execution(self.pointer, f"DELETE SUBSCRIPTION {name};"))
+            self.subscriptions.pop(name, None)
+
+    def wait_for_feed(self, token: CData, feature: str) -> None:
+        """Wait until the last Subscription has let go of the events. Raise if it is open."""
+        if (feed := self.feed) is None:
+            return
+        if feed.is_open:
+            raise sharing_error(feature)
+        with Sleeper(token, feed.waiters) as sleeper:
+            while not feed.has_stopped:
+                sleeper.sleep()
+
+    def clean_up(self, token: CData) -> CData:
+        """End the transaction, subscriptions and clocks that were abandoned."""
+        if self.transaction.abandoned or self.unwanted:
+            with self.exclusively(token):
+                self.transaction.end_abandoned(token)
+                # An open transaction refuses them (L-3), so they stay for later.
+                while self.unwanted and (
+                    self.execute(self.unwanted[0], token) or not self.transaction.begin
+                ):
+                    self.unwanted.popleft()
+        return NULL
+
+    def clean_up_later(self) -> None:
+        """Try to clean up in the background. The next command does whatever is left."""
+
+        def clean_up() -> None:
+            with suppress(Error):
+                self.clean_up(new_token(Deadline(CLEAN_UP_TIMEOUT_S, None)))
+
+        # Unlike threading, this takes no lock that a finalizer's caller could hold.
+        with suppress(RuntimeError):  # The interpreter is exiting.
+            _thread.start_new_thread(clean_up, ())
 
 
-@dataclass
-class _Execution:
-    session: int
-    #: The domain that was selected when it was prepared.
-    domain: bytes | None
-    #: ``Statement.kind`` and ``Statement.selects``, if it has exactly one statement.
-    kind: str = ""
-    selects: str | None = None
-    begins_transaction: bool = False
-    #: Whether its last run ended without an outcome.
-    interrupted: bool = False
-
-    @property
-    def detaches(self) -> bytes | None:
-        """The domain whose clock it detaches."""
-        return self.domain if self.kind.startswith("DETACH") else None
+def sharing_error(feature: str) -> UnsupportedError:
+    """Return the error for a second reader of a session's single stream of events."""
+    return UnsupportedError(
+        f"with {library().path}, a Subscription needs all events of its session, which rules out "
+        f"{feature}; open another session"
+    )
 
 
-_sessions: dict[int, SessionState] = {}
-_executions: dict[int, _Execution] = {}
-#: The domain of each nxx_prepare_options. No other option can be set.
-_option_domains: dict[int, bytes] = {}
+# These own the native objects. Their destructors are C functions, which Ctrl-C cannot interrupt.
+#: The state of each open session, and what ends its threads.
+_sessions: dict[CData, tuple[SessionState, dict[str, CData]]] = {}
+_executions: dict[CData, Execution] = {}
+REPLACEMENTS["nx_session_free"] = _sessions.pop
+REPLACEMENTS["nx_execution_free"] = _executions.pop
+
+#: The domain and the transaction of each nxx_prepare_options. No other option can be set.
+_options: dict[CData, dict[str, bytes]] = {}
 
 
 def adopt_session(session: CData, domain: bytes) -> None:
     """Take ownership of a new native session."""
-    _sessions[address_of(session)] = SessionState(adopt(session, official.nx_session_free), domain)
+    state = SessionState(adopt(session, official.nx_session_free), domain)
+    _sessions[session] = state, {}
 
 
 def session_state(session: CData) -> SessionState:
     """Return the state of a session that this process opened."""
-    state = _sessions[address_of(session)]
-    if state.pid != os.getpid():
-        raise ClosedError("the session was opened before the fork; open a new one in this process")
-    return state
+    check_process(session)
+    return _sessions[session][0]
 
 
-@replacement
-def nx_session_free(session: CData) -> None:
-    unread.pop(address_of(session), None)
-    _sessions.pop(address_of(session)).clocks.stop()
+def is_open(session: CData) -> bool:
+    """Return whether this process has opened a session, and not yet freed it."""
+    return session in _sessions and not is_inherited(session)
 
 
-@replacement
-def nxx_session_unread(session: CData, event: CData, clock_event: CData) -> None:
-    if event != NULL:
-        keep_unread(session, event)
-    if clock_event != NULL:
-        session_state(session).clocks.unread(clock_event)
+def trigger_at_close(session: CData, thread: str, token: CData) -> None:
+    """End one of a session's threads when the session is freed."""
+    _sessions[session][1][thread] = trigger_on_release(token)
 
 
 @replacement
@@ -124,50 +249,44 @@ def nxx_session_domain(session: CData, buffer: CData, capacity: int) -> int:
     return len(domain)
 
 
-@replacement
-def nx_session_prepare(
-    session: CData, query: bytes, length: int, token: CData, out: CData
-) -> CData:
-    execution = _Execution(address_of(session), session_state(session).domain)
-    statements = split(query.decode("utf-8"))
-    if len(statements) == 1:  # A client-side statement is refused beside others (L-2).
-        execution.kind = statements[0].kind
-        execution.selects = statements[0].selects
-    execution.begins_transaction = any(statement.kind == "BEGIN" for statement in statements)
-    check(official.nx_session_prepare(session, query, length, token, out))
-    _executions[address_of(out[0])] = execution
+def _set_option(name: str, options: CData, value: bytes, _length: int) -> CData:
+    _options.setdefault(ffi.cast("nxx_prepare_options *", options), {})[name] = value
     return NULL
 
 
-@replacement
-def nxx_prepare_options_domain(options: CData, domain: bytes, _length: int) -> CData:
-    _option_domains[address_of(options)] = domain
-    return NULL
+REPLACEMENTS["nxx_prepare_options_domain"] = partial(_set_option, "domain")
+REPLACEMENTS["nxx_prepare_options_transaction"] = partial(_set_option, "transaction")
 
 
 @replacement
 def nxx_prepare_options_free(options: CData) -> None:
-    _option_domains.pop(address_of(options), None)
+    _options.pop(options, None)
     compiled.nxx_prepare_options_free(options)
 
 
 @replacement
 def nxx_session_prepare(
-    session: CData, query: bytes, length: int, options: CData, token: CData, out: CData
+    session: CData, query: bytes, _length: int, options: CData, _token: CData, out: CData
 ) -> CData:
-    if options == NULL:
-        return nx_session_prepare(session, query, length, token, out)
-    return prepare_in(session, _option_domains[address_of(options)], query, token, out)
-
-
-def prepare_in(session: CData, domain: bytes, query: bytes, token: CData, out: CData) -> CData:
-    """Prepare a command for the selected domain, provided that no USE runs meanwhile."""
     state = session_state(session)
+    if state.transaction.abandoned:  # The library would give the command a position in it.
+        wait(None, state.clean_up, Deadline(CLEAN_UP_TIMEOUT_S, None), TOKEN)
+    chosen = _options.get(options, {})
+    execution = prepare(state, query.decode(), chosen.get("domain"))
+    execution.transaction = chosen.get("transaction")
+    key = ffi.cast("nx_execution *", execution.pointer)
+    _executions[key] = execution
+    out[0] = key
+    return NULL
+
+
+def prepare(state: SessionState, query: str, domain: bytes | None) -> Execution:
+    """Prepare a command. A domain must be the selected one, and no USE may run meanwhile."""
     use_count = state.use_count
-    if use_count % 2 == 0 and domain == state.domain:
-        nx_session_prepare(session, query, len(query), token, out)
-        if state.use_count == use_count:
-            return NULL
+    execution = Execution(state.pointer, query, state.domain)
+    is_stable = use_count % 2 == 0 and use_count == state.use_count
+    if domain is None or (is_stable and domain == execution.command.domain):
+        return execution
     raise UnsupportedError(
         f"{library().path} runs commands, attaches clocks and looks up fields only in the selected "
         "domain; call use() first, or open the producer or consumer with fields="
@@ -175,95 +294,90 @@ def prepare_in(session: CData, domain: bytes, query: bytes, token: CData, out: C
 
 
 @replacement
-def nx_execution_free(execution: CData) -> None:
-    _executions.pop(address_of(execution), None)
-    official.nx_execution_free(execution)
+def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData) -> CData:
+    state = session_state(session)
+    execution = _executions[pointer]
+    if "BEGIN" in execution.kinds and execution.command.domain != state.domain:
+        # Later commands would go to the transaction's domain instead of the selected one.
+        raise unsupported_error("a BEGIN that was prepared before use() selected another domain")
+    if execution.kind == "CREATE SUBSCRIPTION":
+        state.wait_for_feed(token, "a second subscription")
+    state.clean_up(token)
+    state.execute(execution, token, out)
+    if state.unwanted and not state.transaction.begin:
+        state.clean_up_later()
+    return NULL
+
+
+@replacement
+def nx_execution_reference(pointer: CData, text: CData, length: CData) -> None:
+    reference = _executions[pointer].command.reference
+    text[0] = ffi.from_buffer("uint8_t[]", reference)
+    length[0] = len(reference)
+
+
+@replacement
+def nxx_execution_binding(pointer: CData) -> int:
+    has_ended = _executions[pointer].has_ended
+    return TransactionBinding.FINISHED if has_ended else TransactionBinding.ACTIVE
 
 
 @replacement
 def nxx_execution_abandon_transaction(pointer: CData) -> None:
-    execution = _executions[address_of(pointer)]
-    state = _sessions.get(execution.session)
-    if state is not None and execution.begins_transaction:
-        state.must_revert = state.may_hold_transaction
+    begin = _executions[pointer]
+    if is_open(begin.session):
+        state = session_state(begin.session)
+        if state.transaction.begin is begin or begin.is_uncertain:
+            state.transaction.abandoned = begin
+            state.clean_up_later()
+    begin.has_ended = True
 
 
 @replacement
 def nxx_execution_close_source(pointer: CData) -> None:
-    execution = _executions[address_of(pointer)]
-    state = _sessions.get(execution.session)
-    if state is not None and execution.detaches:
-        token = new_token(Deadline(DETACH_TIMEOUT_S, None))
-        outcome = Owner("nx_outcome", official.nx_outcome_free)
-        with suppress(Error):
-            nx_session_execute(state.pointer, pointer, token, outcome.address)
-
-
-@contextmanager
-def _selecting(state: SessionState, token: CData) -> Iterator[None]:
-    """Serialize USE statements, so that they are recorded in the order that they take effect."""
-    with Sleeper(token, state.use_waiters) as sleeper:
-        while not state.use_lock.acquire(blocking=False):
-            sleeper.sleep()
-    state.use_count += 1
-    try:
-        yield
-    except BaseException:
-        state.domain = None
-        raise
-    finally:
-        state.use_count += 1
-        state.use_lock.release()
-        state.use_waiters.wake()
-
-
-def _check_supported(state: SessionState, execution: _Execution) -> None:
-    if state.must_revert and execution.kind != "REVERT":
-        raise UnsupportedError(
-            "a failed script may have left its transaction open, and this library cannot revert "
-            "it in the background; execute REVERT; first"
-        )
-    if execution.begins_transaction and execution.domain != state.domain:
-        # Later commands would go to the transaction's domain instead of the selected one.
-        raise unsupported_error("a BEGIN that was prepared before use() selected another domain")
+    execution = _executions[pointer]
+    if not is_open(execution.session):
+        return
+    state = session_state(execution.session)
+    if execution.kind.startswith("DETACH"):
+        state.unwanted.append(execution)
+    elif state.subscriptions.get(execution.name) is execution.command:
+        if state.feed is not None and state.feed.name == execution.name:
+            state.feed.close()
+        state.abandon_subscription(execution.name)
+    state.clean_up_later()
 
 
 @replacement
-def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData) -> CData:
+def nx_session_next_event(session: CData, token: CData, out: CData) -> CData:
     state = session_state(session)
-    execution = _executions[address_of(pointer)]
-
-    def execute() -> bool:
-        check(official.nx_session_execute(session, pointer, token, out))
-        return bool(official.nx_outcome_disposition(out[0]) == Disposition.COMPLETED)
-
-    _check_supported(state, execution)
-    state.clocks.finish_detaching()
-    if execution.selects is not None:
-        with _selecting(state, token):
-            if execute():
-                state.domain = execution.selects.encode("utf-8")
-        return NULL
-    if execution.detaches:
-        state.clocks.detaching.add(execution.detaches)
-        state.clocks.waiters.wake()
-        execute()
-        state.clocks.finish_detaching()
-        state.clocks.detaching.discard(execution.detaches)
-        return NULL
-    if execution.begins_transaction:
-        state.may_hold_transaction = True
-    is_recovery = execution.interrupted
-    execution.interrupted = True
-    completed = execute()
-    execution.interrupted = False
-    if execution.kind == "REVERT" or (execution.kind == "COMMIT" and completed):
-        state.may_hold_transaction = state.must_revert = False
-    elif execution.kind == "CREATE SUBSCRIPTION" and is_recovery and not completed:
-        # The official library sends it again, and the server refuses a name that is in use.
-        (message,) = call_with_outputs(official.nx_outcome_message, out[0], out="text")
-        raise UncertainError(
-            f"the interrupted attempt may have opened the subscription ({message}); "
-            "delete the subscription, then run this execution again"
-        )
+    try:
+        state.event_readers.add(token)
+        state.wait_for_feed(token, "next_event()")
+        state.clean_up(token)
+        check(read_event(state, token, out))
+    finally:
+        state.event_readers.discard(token)
+    if official.nx_event_kind_of(out[0]) == EventKind.ENDED:
+        state.subscriptions.pop(subscription_of(out[0]), None)
     return NULL
+
+
+def read_event(state: SessionState, token: CData, out: CData) -> CData:
+    """Wait for the next event of any subscription."""
+    read = official.nx_session_next_event
+    return read_item(read, official.nx_event_retain, state.pointer, token, out)
+
+
+def subscription_of(event: CData) -> str:
+    """Return the name of an event's subscription."""
+    return str(call_with_outputs(official.nx_event_subscription, event, out="text uint64_t")[0])
+
+
+@replacement
+def nxx_session_unread(session: CData, event: CData, clock_event: CData) -> None:
+    state = session_state(session)
+    if event != NULL:
+        keep_unread(session, event)
+    if clock_event != NULL:
+        wait(None, state.clocks.unread, NO_DEADLINE, clock_event)  # It takes a lock.

@@ -11,7 +11,24 @@ typedef struct {
   PyObject_HEAD
   PyObject *address;
   PyObject *release;
+  long pid;
 } nervix_owner;
+
+static int owner_checks_process;
+
+/* Returns a number that differs in a forked child, if that must not release what it inherits. */
+static long owner_process(void) {
+#ifndef _WIN32
+  if (owner_checks_process) return (long)getpid();
+#endif
+  return 0;
+}
+
+static PyObject *owner_abandon_after_fork(PyObject *self, PyObject *unused) {
+  (void)self, (void)unused;
+  owner_checks_process = 1;
+  return Py_BuildValue("");
+}
 
 static PyObject *owner_new(PyTypeObject *type, PyObject *arguments, PyObject *keywords) {
   PyObject *c_type, *release;
@@ -30,6 +47,7 @@ static PyObject *owner_new(PyTypeObject *type, PyObject *arguments, PyObject *ke
   Py_INCREF(release);
   owner->address = address;
   owner->release = release;
+  owner->pid = owner_process();
   return (PyObject *)owner;
 }
 
@@ -47,7 +65,8 @@ static void owner_dealloc(PyObject *self) {
   PyObject *kind, *error, *traceback;
   PyErr_Fetch(&kind, &error, &traceback);
   PyObject *raw = owner_raw_pointer(self);
-  if (raw != NULL && PyObject_IsTrue(raw) > 0)
+  int is_inherited = owner->pid != 0 && owner->pid != owner_process();
+  if (raw != NULL && !is_inherited && PyObject_IsTrue(raw) > 0)
     Py_XDECREF(PyObject_CallFunctionObjArgs(owner->release, raw, NULL));
   if (PyErr_Occurred()) PyErr_WriteUnraisable(owner->release);
   Py_XDECREF(raw);
@@ -92,11 +111,16 @@ static PyGetSetDef owner_getters[] = {
     {NULL, NULL, NULL, NULL, NULL},
 };
 
+static PyMethodDef owner_methods[] = {
+    {"abandon_after_fork", owner_abandon_after_fork, METH_NOARGS | METH_STATIC, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
 static PyType_Slot owner_slots[] = {
     {Py_tp_new, (void *)owner_new},   {Py_tp_dealloc, (void *)owner_dealloc},
     {Py_tp_call, (void *)owner_call}, {Py_nb_bool, (void *)owner_bool},
     {Py_tp_members, owner_members},   {Py_tp_getset, owner_getters},
-    {0, NULL},
+    {Py_tp_methods, owner_methods},   {0, NULL},
 };
 
 static PyType_Spec owner_spec = {"nervix_ffi._native.owner.Owner", sizeof(nervix_owner), 0,

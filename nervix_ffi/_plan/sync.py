@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.lexer import identifier
-from nervix_ffi._native.library import lib, library
+from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.partial import reported
 from nervix_ffi._plan.outline import Outline, Stage, group_stages
@@ -84,9 +84,8 @@ def run_statements(
             if error.execution is begun:  # It was refused, so any transaction is the caller's.
                 begun = None
         if begun is not None and is_ending:
-            # The COMMIT may have been sent, and only the bundled library knows whether it was.
-            if library().bundled:
-                lib.nxx_execution_abandon_transaction(begun._pointer)
+            # The COMMIT may have been sent, so the session recovers its outcome.
+            lib.nxx_execution_abandon_transaction(begun._pointer)
         elif begun is not None:
             try:
                 with suppress(Error):

@@ -1,18 +1,20 @@
 """The core's account of a producer's batches, shared by the blocking and asyncio APIs.
 
-The core takes every outcome as it arrives and returns its credit (Client manual, B-14).
+The core takes every outcome as it arrives and returns its credit (Client manual, B-14). With
+another library, ``_adapter/ledger.py`` implements these classes instead.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from itertools import count
 from typing import TYPE_CHECKING, Protocol
 
 from nervix_ffi._data.batch import Batch
+from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
@@ -37,10 +39,96 @@ def _submission_owner() -> Owner:
     return Owner("nxx_submission", lib.nxx_submission_free)
 
 
+class Waitable(Protocol):
+    """A ticket, a group or a flush."""
+
+    pointer: CData
+
+    @property
+    def wait_function(self) -> Callable[..., CData]:
+        """The function that ``wait`` calls with ``pointer`` and a token."""
+
+
+class Ticket:
+    """The account of one batch, from before it is submitted."""
+
+    __slots__ = ("pointer",)
+
+    def __init__(self, pointer: CData) -> None:
+        self.pointer = pointer
+
+    @property
+    def wait_function(self) -> Callable[..., CData]:
+        """Waits for the outcome."""
+        return lib.nxx_submission_wait
+
+    def submit(self, producer: CData, batch: CData, token: CData) -> CData:
+        """Submit a native batch. Call it through ``wait``."""
+        return lib.nxx_producer_submit(producer, self.pointer, batch, token)
+
+    def submit_ipc(self, producer: CData, stream: CData, size: int, token: CData) -> CData:
+        """Submit an Arrow IPC stream. Call it through ``wait``."""
+        return lib.nxx_producer_submit_ipc(producer, self.pointer, stream, size, token)
+
+    def identity(self) -> int:
+        """Return the batch's number within its producer, or 0 if it was not submitted."""
+        return lib.nxx_submission_identity(self.pointer)
+
+    def read(self) -> SubmissionOutcome | None:
+        """Return the outcome, or None if it has not arrived."""
+        return read_submission(self.pointer)
+
+    def read_rows(self, schema: Schema) -> FailedRows | None:
+        """Copy the rows and the outcome of a failed batch, if it is a writer's."""
+        content = call_with_outputs(lib.nxx_submission_ipc, self.pointer, out="bytes")
+        if content is None or (outcome := self.read()) is None:
+            return None
+        batch = Owner("nx_batch", lib.nx_batch_release)
+        check(lib.nxx_batch_from_ipc(schema._native, content[0], len(content[0]), batch.address))
+        return FailedRows(Batch(schema, batch.pointer).rows(), outcome)
+
+    def dismiss(self) -> None:
+        """Leave the batch out of the log and of later flushes. No signal handler runs after it."""
+        call_atomically(lib.nxx_submission_dismiss, self.pointer)
+
+
+class Flush:
+    """Collects the unreported failures of a ledger or a writer's group, and all that follow."""
+
+    def __init__(self, ledger: CData, group: CData, closes: bool) -> None:
+        flush = Owner("nxx_flush", lib.nxx_flush_free)
+        check(lib.nxx_ledger_flush(ledger, group, closes, flush.address))
+        self.pointer = flush.pointer
+
+    @property
+    def wait_function(self) -> Callable[..., CData]:
+        """Waits for the batches that were submitted before the flush began."""
+        return lib.nxx_flush_wait
+
+    def read(self) -> tuple[SubmissionOutcome, int, list[Ticket]] | None:
+        """Return the least certain of the failures, their number, and the first of them."""
+        total = ffi.new("uint64_t *")
+        example = _submission_owner()
+        check(lib.nxx_flush_read(self.pointer, total, example.address))
+        if not example or (outcome := read_submission(example.pointer)) is None:
+            return None
+        listed = []
+        for index in count():
+            submission = _submission_owner()
+            if not lib.nxx_flush_failure(self.pointer, index, submission.address):
+                break
+            listed.append(Ticket(submission.pointer))
+        return outcome, total[0], listed or [Ticket(example.pointer)]
+
+    def acknowledge(self) -> None:
+        """Mark the failures that were read as reported. No signal handler runs after it."""
+        call_atomically(lib.nxx_flush_acknowledge, self.pointer)
+
+
 class Scope(Protocol):
     """What a flush answers for: a whole ledger, or one of its writers."""
 
-    def begin_flush(self, *, closes: bool = False) -> CData:
+    def begin_flush(self, *, closes: bool = False) -> Flush:
         """End the linger time, and create a flush. It ``closes`` writers to all other rows."""
 
     def is_delivering(self) -> bool:
@@ -73,41 +161,50 @@ class Ledger:
         self.name = name
         #: The session's log, until the producer is closed.
         self.log = producer.log
-        ledger = Owner("nxx_ledger", lib.nxx_ledger_free)
-        encoded = name.encode()
-        check(lib.nxx_producer_ledger(producer.pointer, encoded, len(encoded), ledger.address))
-        self.pointer = ledger.pointer
+        self.pointer = self._open(producer.pointer)
         #: The open writers, and closed ones with undelivered failures, by ID.
         self.writers: dict[int, WriterScope] = {}
         self._pid = os.getpid()
+
+    def _open(self, producer: CData) -> CData:
+        ledger = Owner("nxx_ledger", lib.nxx_ledger_free)
+        name = self.name.encode()
+        check(lib.nxx_producer_ledger(producer, name, len(name), ledger.address))
+        return ledger.pointer
 
     @property
     def is_inherited(self) -> bool:
         """Whether this process was forked from the one that submitted the batches."""
         return os.getpid() != self._pid
 
-    def new_submission(self) -> CData:
-        """Create a submission whose failure the ledger reports."""
+    def new_ticket(self) -> Ticket:
+        """Create a ticket whose failure the ledger reports."""
         submission = _submission_owner()
         check(lib.nxx_ledger_submission(self.pointer, submission.address))
-        return submission.pointer
+        return Ticket(submission.pointer)
 
-    def pending(self) -> Iterator[CData]:
+    def new_group(self) -> Group:
+        """Create a group, whose failures the ledger does not report."""
+        group = Owner("nxx_group", lib.nxx_group_free)
+        check(lib.nxx_ledger_group(self.pointer, group.address))
+        return Group(self, group.pointer)
+
+    def pending(self) -> Iterator[Ticket]:
         """Yield the batches in flight and the listed failures, ordered by identity."""
         identity = 0
         while lib.nxx_ledger_pending(
             self.pointer, identity, (owner := _submission_owner()).address
         ):
             identity = lib.nxx_submission_identity(owner.pointer)
-            yield owner.pointer
+            yield Ticket(owner.pointer)
 
-    def begin_flush(self, *, closes: bool = False) -> CData:
+    def begin_flush(self, *, closes: bool = False) -> Flush:
         """Create a flush of all batches and writers."""
-        return begin_flush(self.pointer, NULL, closes)
+        return Flush(self.pointer, NULL, closes)
 
-    def handle(self, pointer: CData) -> Handle:
-        """Return a handle for waiting on a submission, a group or a flush."""
-        return Handle("producer", pointer, self.log)
+    def handle(self, target: Waitable) -> Handle:
+        """Return a handle for ``wait``. Closing the producer does not close it."""
+        return Handle("producer", target.pointer, self.log)
 
     def is_delivering(self) -> bool:
         """Return whether the caller runs inside a writer's callback or warning."""
@@ -139,8 +236,8 @@ class Ledger:
     def wait(self, deadline: Deadline) -> None:
         """Block until every batch has its outcome, and those that callbacks submit too."""
         for _ in range(2):
-            flush = self.handle(self.begin_flush())
-            wait(flush, lib.nxx_flush_wait, deadline, TOKEN, between=self.deliver)
+            flush = self.begin_flush()
+            wait(self.handle(flush), flush.wait_function, deadline, TOKEN, between=self.deliver)
 
     def report(self, event: str) -> None:
         """Warn about every row and batch that is not known to be completed, if there is one."""
@@ -161,39 +258,6 @@ class Ledger:
             log.read()
 
 
-def begin_flush(ledger: CData, group: CData, closes: bool) -> CData:
-    """Create a flush, which collects the unreported failures and all that follow."""
-    flush = Owner("nxx_flush", lib.nxx_flush_free)
-    check(lib.nxx_ledger_flush(ledger, group, closes, flush.address))
-    return flush.pointer
-
-
-def read_failures(flush: CData) -> tuple[SubmissionOutcome, int, list[CData]] | None:
-    """Return the least certain of a flush's failures, their number, and the first of them."""
-    total = ffi.new("uint64_t *")
-    example = _submission_owner()
-    check(lib.nxx_flush_read(flush, total, example.address))
-    if not example or (outcome := read_submission(example.pointer)) is None:
-        return None
-    listed = []
-    for index in count():
-        submission = _submission_owner()
-        if not lib.nxx_flush_failure(flush, index, submission.address):
-            break
-        listed.append(submission.pointer)
-    return outcome, total[0], listed or [example.pointer]
-
-
-def read_failed_rows(schema: Schema, submission: CData) -> FailedRows | None:
-    """Copy the rows and the outcome of a failed batch, if it is a writer's."""
-    content = call_with_outputs(lib.nxx_submission_ipc, submission, out="bytes")
-    if content is None or (outcome := read_submission(submission)) is None:
-        return None
-    batch = Owner("nx_batch", lib.nx_batch_release)
-    check(lib.nxx_batch_from_ipc(schema._native, content[0], len(content[0]), batch.address))
-    return FailedRows(Batch(schema, batch.pointer).rows(), outcome)
-
-
 def count_rows(group: CData) -> list[int]:
     """Return a group's rows, in the order of ``WriterStats``."""
     counts: list[int] = call_with_outputs(lib.nxx_group_rows, group, out=" ".join(["uint64_t"] * 5))
@@ -201,37 +265,52 @@ def count_rows(group: CData) -> list[int]:
 
 
 class Group:
-    """The native side of an ``InFlight``."""
+    """The batches of an ``InFlight``."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Ledger, pointer: CData) -> None:
         self._ledger = ledger
-        group = Owner("nxx_group", lib.nxx_group_free)
-        check(lib.nxx_ledger_group(ledger.pointer, group.address))
-        self.pointer = group.pointer
+        self.pointer = pointer
         #: The batches whose outcomes were not returned yet, by key.
-        self.submissions: dict[int, CData] = {}
+        self.tickets: dict[int, Ticket] = {}
 
-    def new_submission(self, key: int, rows: int) -> CData:
-        """Create a submission in the group."""
+    @property
+    def wait_function(self) -> Callable[..., CData]:
+        """Waits until ``next`` has a key or the group is closed."""
+        return lib.nxx_group_wait
+
+    def new_ticket(self, key: int, rows: int) -> Ticket:
+        """Create a ticket in the group."""
         submission = _submission_owner()
         check(lib.nxx_group_submission(self.pointer, key, rows, submission.address))
-        return submission.pointer
+        return Ticket(submission.pointer)
 
-    def submitted(self) -> list[CData]:
+    def next(self, taken: int) -> int:
+        """Forget a key, and return that of the batch that finished first, or 0."""
+        return lib.nxx_group_next(self.pointer, taken)
+
+    def counts(self) -> RowCounts:
+        """Count the rows of the batches that have an outcome."""
+        return RowCounts(*count_rows(self.pointer)[:-1])
+
+    def close(self) -> None:
+        """Refuse further batches, and give up on those in flight."""
+        check(lib.nxx_group_close(self.pointer))
+
+    def submitted(self) -> list[Ticket]:
         """Return the batches that no longer wait for credit."""
-        return list(filter(lib.nxx_submission_identity, self.submissions.copy().values()))
+        return [ticket for ticket in self.tickets.copy().values() if ticket.identity()]
 
     def start_flush(self) -> None:
         """Do nothing: submitted batches are sent without delay."""
 
     def wait(self, deadline: Deadline) -> None:
         """Block until the batches in flight have their outcomes."""
-        for submission in self.submitted():
-            wait(self._ledger.handle(submission), lib.nxx_submission_wait, deadline, TOKEN)
+        for ticket in self.submitted():
+            wait(self._ledger.handle(ticket), ticket.wait_function, deadline, TOKEN)
 
     def report(self, event: str) -> None:
         """Warn about the batches that were not returned and are not known to be completed."""
-        outcomes = map(read_submission, self.submitted())
+        outcomes = [ticket.read() for ticket in self.submitted()]
         batches = sum((RowCounts._of(outcome, 1) for outcome in outcomes), RowCounts())
         if batches.not_admitted or batches.failed or batches.unknown:
             logger.warning(

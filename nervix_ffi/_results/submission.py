@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs
-from nervix_ffi._util.enum import E, enum_or_int
+from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_text
 from nervix_ffi._util.times import Duration
 from nervix_ffi.enums import (
@@ -242,33 +242,3 @@ def read_submission(submission: CData) -> SubmissionOutcome | None:
     elif result == SubmissionResult.OUTCOME_UNKNOWN:
         details["uncertainty"] = enum_or_int(SubmissionUncertainty, cause)
     return SubmissionOutcome(result, message, **details)
-
-
-def read_submission_outcome(outcome: CData) -> SubmissionOutcome:
-    """Copy a native submission outcome."""
-
-    def detail(function: Callable[..., CData], kind: type[E], c_type: str) -> E | int:
-        return enum_or_int(kind, *call_with_outputs(function, outcome, out=c_type))
-
-    result = enum_or_int(SubmissionResult, lib.nx_submission_outcome_result(outcome))
-    if result == SubmissionResult.COMPLETED:
-        return SubmissionOutcome(result)
-    (message,) = call_with_outputs(lib.nx_submission_outcome_message, outcome, out="text")
-    refusal = defect = failure = uncertainty = None
-    if result == SubmissionResult.NOT_ADMITTED:
-        refusal = detail(
-            lib.nx_submission_outcome_refusal, SubmissionRefusal, "nx_submission_refusal"
-        )
-        if refusal == SubmissionRefusal.INVALID_BATCH:
-            defect = detail(lib.nx_submission_outcome_defect, BatchDefect, "nx_batch_defect")
-    elif result == SubmissionResult.PROCESSING_FAILED:
-        failure = detail(
-            lib.nx_submission_outcome_failure, ProcessingFailure, "nx_processing_failure"
-        )
-    elif result == SubmissionResult.OUTCOME_UNKNOWN:
-        uncertainty = detail(
-            lib.nx_submission_outcome_uncertainty,
-            SubmissionUncertainty,
-            "nx_submission_uncertainty",
-        )
-    return SubmissionOutcome(result, message, refusal, defect, failure, uncertainty)

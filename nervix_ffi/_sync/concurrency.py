@@ -2,18 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._util.callbacks import call_back, call_handler, check_callback
 
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch
+    from nervix_ffi._native.row_iterator import DecodedRows
+    from nervix_ffi._results.cursor import Cursor
 
-__all__ = ["INTERRUPTIONS", "call_back", "call_handler", "check_callback", "convert", "to_thread"]
+__all__ = [
+    "INTERRUPTIONS",
+    "call_back",
+    "call_handler",
+    "check_callback",
+    "convert",
+    "iterate",
+    "to_thread",
+]
 
 #: The exceptions with which Python itself interrupts a call.
 INTERRUPTIONS = KeyboardInterrupt, SystemExit
+
+
+def iterate(cursor: Cursor, decode: Callable[[], DecodedRows | None]) -> Iterator[Any]:
+    """Iterate over the unread rows of a subscription."""
+    return cursor.iterate(decode)
 
 
 def to_thread(function: Callable[..., Any], *arguments: object) -> Any:

@@ -336,6 +336,8 @@ class Delivery(ArrowRows, RowContainer):
         #: The native delivery until its attributes are read, which most handlers never do.
         self._source: CData | _Metadata = pointer
         self._count = int(lib.nx_delivery_members(pointer))
+        if not library().bundled:  # There, a native delivery may keep its session connected.
+            self._metadata()
 
     @property
     def schema(self) -> Schema:
@@ -425,8 +427,6 @@ class Delivery(ArrowRows, RowContainer):
         """Finish with the delivery. If it is unsettled, it is redelivered after ACK TIMEOUT."""
         self._unsettled = False
         self._handle.close()
-        if not library().bundled:  # There, a native delivery may keep its session connected.
-            self._metadata()
 
     def batch(self) -> Batch:
         """Decode the rows.

@@ -10,11 +10,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
-from nervix_ffi._native.handle import TOKEN
-from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import check
-from nervix_ffi._results.ledger import Group, count_rows
-from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, read_submission
+from nervix_ffi._results.submission import RowCounts, SubmissionOutcome
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 
@@ -48,7 +44,7 @@ class InFlight(Uncopyable, Generic[Tag]):
 
     def __init__(self, producer: Producer) -> None:
         self.producer = producer
-        self._group = Group(producer._ledger)
+        self._group = producer._ledger.new_group()
         self._keys = count(1)
         self._tags: dict[int, Tag] = {}
         #: The keys of finished batches, in order. Some may have been returned already.
@@ -59,7 +55,7 @@ class InFlight(Uncopyable, Generic[Tag]):
         self._finalizer = shutdown.exit_flush.track(self, self._group)
 
     def __len__(self) -> int:
-        return len(self._group.submissions)
+        return len(self._group.tickets)
 
     def __repr__(self) -> str:
         return f"<InFlight: {len(self)} batches of {self.producer!r}>"
@@ -67,7 +63,7 @@ class InFlight(Uncopyable, Generic[Tag]):
     @property
     def counts(self) -> RowCounts:
         """The rows of all batches whose outcome has arrived, whether or not it was returned."""
-        return RowCounts(*count_rows(self._group.pointer)[:-1])
+        return self._group.counts()
 
     def submit(
         self,
@@ -100,14 +96,14 @@ class InFlight(Uncopyable, Generic[Tag]):
         batch = self.producer._convert(data, cast)
         deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         key = next(self._keys)
-        submission = self._group.new_submission(key, count_batch_rows(self.producer.schema, batch))
+        ticket = self._group.new_ticket(key, count_batch_rows(self.producer.schema, batch))
         try:
             self._tags[key] = tag
-            self._group.submissions[key] = submission
-            self.producer._submit(submission, batch, deadline)
+            self._group.tickets[key] = ticket
+            self.producer._submit(ticket, batch, deadline)
         except BaseException:
-            if not lib.nxx_submission_identity(submission):
-                self._group.submissions.pop(key, None)
+            if not ticket.identity():
+                self._group.tickets.pop(key, None)
                 self._tags.pop(key, None)
             raise
         if shutdown.exit_flush.started:
@@ -134,7 +130,7 @@ class InFlight(Uncopyable, Generic[Tag]):
         while not (finished := self._take(every=False)):
             if self._closed:
                 raise ClosedError("the InFlight was closed")
-            self.producer._wait(self._group.pointer, lib.nxx_group_wait, deadline, TOKEN)
+            self.producer._wait(self._group, deadline)
         return finished[0]
 
     def poll(self) -> list[tuple[Tag, SubmissionOutcome]]:
@@ -161,11 +157,14 @@ class InFlight(Uncopyable, Generic[Tag]):
             could still be withdrawn.
         """
         deadline = Deadline(timeout, cancel)
+        if self.producer._ledger.is_inherited:  # Its batches belong to the parent process.
+            self._closed = True
+            return []
         with suppress(DeadlineError, CancelledError):
-            for submission in [] if deadline.expired else self._group.submitted():
-                self.producer._wait(submission, lib.nxx_submission_wait, deadline, TOKEN)
+            for ticket in [] if deadline.expired else self._group.submitted():
+                self.producer._wait(ticket, deadline)
         self._closed = True
-        check(lib.nxx_group_close(self._group.pointer))
+        self._group.close()
         if not self:  # Otherwise Ctrl-C could still keep the caller from seeing a failure.
             self._finalizer.detach()
         return self._take(every=True)
@@ -173,26 +172,26 @@ class InFlight(Uncopyable, Generic[Tag]):
     def _peek(self, *, every: bool) -> list[int]:
         """Return the keys of all finished batches, or of the first. This can be repeated."""
         for key in list(self._finished):
-            if key not in self._group.submissions:
+            if key not in self._group.tickets:
                 self._tags.pop(key, None)
                 self._finished.pop(key, None)
         while every or not self._finished:
-            if not (key := lib.nxx_group_next(self._group.pointer, self._copied)):
+            if not (key := self._group.next(self._copied)):
                 break
             self._finished[key] = None
             self._copied = key
         return list(self._finished)[: None if every else 1]
 
     def _take(self, *, every: bool) -> list[tuple[Tag, SubmissionOutcome]]:
-        """Take finished batches. Each goes to the caller that removes its submission."""
-        submissions = self._group.submissions
+        """Take finished batches. Each goes to the caller that removes its ticket."""
+        tickets = self._group.tickets
         while keys := self._peek(every=every):
             found = {}
             for key in keys:
                 with suppress(KeyError):  # Another thread has taken it.
-                    if (outcome := read_submission(submissions[key])) is not None:
+                    if (outcome := tickets[key].read()) is not None:
                         found[key] = self._tags[key], outcome
             # Unpacking runs no signal handler, so Ctrl-C cannot discard what it removes.
-            if taken := [*compress(found.values(), map(submissions.pop, found, repeat(None)))]:
+            if taken := [*compress(found.values(), map(tickets.pop, found, repeat(None)))]:
                 return taken
         return []

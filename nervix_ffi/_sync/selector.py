@@ -129,8 +129,8 @@ class Selector(Uncopyable):
             for source in self._sources:
                 if isinstance(source, InFlight):
                     watches[source] = call = Call(self._waker)
-                    handle = source.producer._ledger.handle(source._group.pointer)
-                    call.start(handle, lib.nxx_group_wait, NO_DEADLINE, (TOKEN,))
+                    handle = source.producer._ledger.handle(source._group)
+                    call.start(handle, source._group.wait_function, NO_DEADLINE, (TOKEN,))
             while not (ready := self._poll(watches)):
                 deadline.check("no batch or command has finished")
                 running = [command.call for command in self._sources.values() if command]

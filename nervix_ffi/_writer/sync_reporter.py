@@ -15,7 +15,7 @@ from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._results.ledger import Ledger, begin_flush, count_rows, read_failed_rows
+from nervix_ffi._results.ledger import Flush, Ledger, Ticket, count_rows
 from nervix_ffi._results.submission import FailedRows, WriterStats
 from nervix_ffi._util.callbacks import check_finished
 from nervix_ffi.errors import Error
@@ -75,9 +75,9 @@ class Reporter:
         self._warned_at = -math.inf
         self._is_released = False
 
-    def begin_flush(self, *, closes: bool = False) -> CData:
+    def begin_flush(self, *, closes: bool = False) -> Flush:
         """Create a flush of this writer."""
-        return begin_flush(self._ledger, self.group, closes)
+        return Flush(self._ledger, self.group, closes)
 
     def is_delivering(self) -> bool:
         """Return whether the caller runs inside this writer's callback or warning."""
@@ -163,7 +163,7 @@ class Reporter:
             raise
 
     def _read(self, report: FailureReport) -> FailedRows:
-        failed_rows = read_failed_rows(self._schema, report.failure.pointer)
+        failed_rows = Ticket(report.failure.pointer).read_rows(self._schema)
         assert failed_rows is not None
         return failed_rows
 

@@ -9,20 +9,37 @@ import asyncio
 import concurrent.futures.thread  # noqa: F401 - asyncio's lazy import fails without a descriptor
 import inspect
 from asyncio import to_thread
-from collections.abc import Callable, Sized
+from collections.abc import AsyncIterator, Awaitable, Callable, Sized
 from typing import Any
 
 from nervix_ffi._data.batch import Batch
+from nervix_ffi._native.row_iterator import AsyncRowIterator, DecodedRows
+from nervix_ffi._results.cursor import Cursor
 from nervix_ffi._util.callbacks import CallbackKindError, check_finished, check_handled
 from nervix_ffi._util.callbacks import check_callback as check_kind
 
-__all__ = ["INTERRUPTIONS", "call_back", "call_handler", "check_callback", "convert", "to_thread"]
+__all__ = [
+    "INTERRUPTIONS",
+    "call_back",
+    "call_handler",
+    "check_callback",
+    "convert",
+    "iterate",
+    "to_thread",
+]
 
 #: The exceptions with which Python itself interrupts a call.
 INTERRUPTIONS = KeyboardInterrupt, SystemExit, asyncio.CancelledError
 
 #: Up to this size, converting takes about as long as handing the work to a thread.
 MAX_INLINE_ROWS = 256
+
+
+def iterate(
+    cursor: Cursor, decode: Callable[[], Awaitable[DecodedRows | None]]
+) -> AsyncIterator[Any]:
+    """Iterate over the unread rows of a subscription."""
+    return AsyncRowIterator(cursor.pointer, decode)
 
 
 def check_callback(callback: object, name: str) -> None:

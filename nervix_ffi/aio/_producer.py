@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._data.batch import Batch, BatchData, IpcData, is_ipc, to_batch
 from nervix_ffi._native import shutdown
-from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._results.ledger import Ledger, Scope, read_failed_rows, read_failures
-from nervix_ffi._results.submission import SubmissionOutcome, batch_error, read_submission
+from nervix_ffi._native.library import ffi, lib, library
+from nervix_ffi._results.ledger import Flush, Ledger, Scope, Ticket, Waitable
+from nervix_ffi._results.submission import SubmissionOutcome, batch_error
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._util.text import printable_name
@@ -40,6 +39,9 @@ if TYPE_CHECKING:
     from nervix_ffi._load.options import ReadOptions
     from nervix_ffi._load.result import LoadItem, LoadResult, LoadSource, Resend
     from nervix_ffi._results.submission import FailedRows
+
+if not library().bundled and not TYPE_CHECKING:
+    from nervix_ffi._adapter.ledger import EmulatedLedger as Ledger
 
 
 class Producer(Endpoint):
@@ -375,7 +377,7 @@ class Producer(Endpoint):
             The batches in flight and the first 100 unreported failures, ordered by identity.
         """
         self._deliver()
-        return [Submission(self, pointer) for pointer in self._ledger.pending()]
+        return [Submission(self, ticket) for ticket in self._ledger.pending()]
 
     @property
     def admission(self) -> Admission | int:
@@ -391,12 +393,11 @@ class Producer(Endpoint):
         if shutdown.exit_flush.started and not self._ledger.is_delivering():
             shutdown.exit_flush.finish(self._ledger)
 
-    async def _wait(
-        self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
-    ) -> None:
-        """Wait on a submission or a group. Closing the producer does not end the wait."""
-        handle = self._ledger.handle(pointer)
-        await wait(handle, function, shutdown.limit(deadline), *arguments, between=self._deliver)
+    async def _wait(self, target: Waitable, deadline: Deadline) -> None:
+        """Wait on a ticket or a group. Closing the producer does not end the wait."""
+        handle = self._ledger.handle(target)
+        limit = shutdown.limit(deadline)
+        await wait(handle, target.wait_function, limit, TOKEN, between=self._deliver)
 
     async def _convert(self, data: BatchData | IpcData, cast: bool) -> Batch | IpcData:
         if not is_ipc(data):
@@ -412,19 +413,19 @@ class Producer(Endpoint):
         cancel: CancelToken | None,
     ) -> Submission:
         batch = await self._convert(data, cast)
-        pointer = self._ledger.new_submission()
-        await self._submit(pointer, batch, Deadline(timeout, cancel, MIN_WAIT_S))
-        return Submission(self, pointer)
+        ticket = self._ledger.new_ticket()
+        await self._submit(ticket, batch, Deadline(timeout, cancel, MIN_WAIT_S))
+        return Submission(self, ticket)
 
-    async def _submit(self, submission: CData, data: Batch | IpcData, deadline: Deadline) -> None:
+    async def _submit(self, ticket: Ticket, data: Batch | IpcData, deadline: Deadline) -> None:
         """Submit a batch or an IPC stream, waiting for credit and reopening if necessary."""
         self._deliver()
         deadline = shutdown.limit(deadline)
         if isinstance(data, Batch):
-            await self._call(lib.nxx_producer_submit, deadline, submission, data._pointer)
+            await self._call(ticket.submit, deadline, data._pointer)
             return
         with ffi.from_buffer("uint8_t[]", data) as stream:
-            await self._call(lib.nxx_producer_submit_ipc, deadline, submission, stream, len(stream))
+            await self._call(ticket.submit_ipc, deadline, stream, len(stream))
 
     async def _call(
         self, function: Callable[..., CData], deadline: Deadline, *arguments: object
@@ -443,7 +444,7 @@ class Producer(Endpoint):
             raise RuntimeError("cannot flush a writer while it delivers a failure")
         self._raise_failures(await self._drain(scope, deadline))
 
-    async def _drain(self, scope: Scope, deadline: Deadline, *, closes: bool = False) -> CData:
+    async def _drain(self, scope: Scope, deadline: Deadline, *, closes: bool = False) -> Flush:
         """Wait for the batches so far, and return the flush that has their failures."""
         flush = scope.begin_flush(closes=closes)
         handle = self._ledger.handle(flush)
@@ -451,7 +452,7 @@ class Producer(Endpoint):
             scope.watch()
             scope.deliver()
             limit = shutdown.limit(deadline)
-            await wait(handle, lib.nxx_flush_wait, limit, TOKEN, between=scope.deliver)
+            await wait(handle, flush.wait_function, limit, TOKEN, between=scope.deliver)
         finally:
             handle.log = None  # A traceback must not keep the session connected.
         if closes:  # A callback may have submitted a batch, or a log handler written a row.
@@ -497,16 +498,16 @@ class Producer(Endpoint):
             self._finalizer.detach()
         self._ledger.log = None  # It keeps the connection open.
 
-    def _raise_failures(self, flush: CData) -> None:
+    def _raise_failures(self, flush: Flush) -> None:
         """Raise one error for all failures that a flush has collected."""
-        if (failures := read_failures(flush)) is None:
+        if (failures := flush.read()) is None:
             return
         outcome, count, listed = failures
-        written = {pointer: read_failed_rows(self.schema, pointer) for pointer in listed}
-        submissions = [Submission(self, pointer) for pointer in listed if not written[pointer]]
+        written = {ticket: ticket.read_rows(self.schema) for ticket in listed}
+        submissions = [Submission(self, ticket) for ticket in listed if not written[ticket]]
         error = batch_error(outcome, submissions, count)
         error.failed_rows = tuple(filter(None, written.values()))
-        call_atomically(lib.nxx_flush_acknowledge, flush)
+        flush.acknowledge()
         raise error
 
 
@@ -522,9 +523,9 @@ class Submission(Uncopyable):
         producer: The producer that sent the batch.
     """
 
-    def __init__(self, producer: Producer, pointer: CData) -> None:
+    def __init__(self, producer: Producer, ticket: Ticket) -> None:
         self.producer = producer
-        self._pointer = pointer
+        self._ticket = ticket
         self._outcome: SubmissionOutcome | None = None
 
     def __repr__(self) -> str:
@@ -541,12 +542,12 @@ class Submission(Uncopyable):
     @property
     def identity(self) -> int:
         """The number of the batch within its producer, counted from 1."""
-        return int(lib.nxx_submission_identity(self._pointer))
+        return self._ticket.identity()
 
     @property
     def outcome(self) -> SubmissionOutcome | None:
         """The outcome, or None if it has not arrived. Never waits."""
-        if self._outcome is None and (outcome := read_submission(self._pointer)) is not None:
+        if self._outcome is None and (outcome := self._ticket.read()) is not None:
             self._outcome = outcome
         return self._outcome
 
@@ -556,7 +557,7 @@ class Submission(Uncopyable):
 
     def ignore_failure(self) -> None:
         """Keep the producer from raising or logging for this batch. ``result`` still reports it."""
-        lib.nxx_submission_dismiss(self._pointer)
+        self._ticket.dismiss()
 
     async def result(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
@@ -579,11 +580,11 @@ class Submission(Uncopyable):
             deadline = Deadline(timeout, cancel)
             self.producer._deliver()
             while (outcome := self.outcome) is None:
-                await self.producer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
+                await self.producer._wait(self._ticket, deadline)
             if not outcome.completed:
                 failure = batch_error(outcome)
                 # Last, so that the producer still reports the batch if Ctrl-C comes first.
-                call_atomically(lib.nxx_submission_dismiss, self._pointer)
+                self._ticket.dismiss()
                 if check:
                     raise failure
         except Error as error:

@@ -451,7 +451,6 @@ class Session(Uncopyable):
         Returns:
             A context manager that commits on success and reverts after an exception.
         """
-        require("nxx_execution_", "a transaction as a with block")
         return Transaction(self, self._resolve_domain(domain), timeout, cancel)
 
     async def run_script(
@@ -681,7 +680,6 @@ class Session(Uncopyable):
             dropping=dropping,
             sample_rate=sample_rate,
         )
-        require("nxx_subscription_", "subscribe()")
         execution = self._prepare(statement, domain)
         deadline = Deadline(timeout, cancel)
         try:
@@ -707,7 +705,6 @@ class Session(Uncopyable):
         Raises:
             InvalidArgumentError: The command opened no subscription, or it already has an owner.
         """
-        require("nxx_subscription_", "subscription()")
         opened = outcome.subscription
         if opened is None:
             raise InvalidArgumentError("the command opened no subscription")

@@ -14,23 +14,16 @@ from nervix_ffi._data.batch import Batch, arrow_schema
 from nervix_ffi._data.model_reader import model_reader
 from nervix_ffi._data.models import Model
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import check, encode
-from nervix_ffi._native.owner import Owner
-from nervix_ffi._native.row_iterator import AsyncRowIterator, DecodedRows
-from nervix_ffi._results.events import (
-    Event,
-    Rows,
-    SchemaCache,
-    SubscriptionEnded,
-    read_event,
-)
+from nervix_ffi._native.library import ffi, library
+from nervix_ffi._native.marshal import require
+from nervix_ffi._native.row_iterator import DecodedRows
+from nervix_ffi._results.cursor import Cursor
+from nervix_ffi._results.events import Event, Rows, SubscriptionEnded
 from nervix_ffi._util.text import printable_name
-from nervix_ffi.aio._concurrency import to_thread
-from nervix_ffi.aio._stream import Stream, bind
+from nervix_ffi.aio._concurrency import iterate, to_thread
+from nervix_ffi.aio._stream import Stream
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import (
     ClosedError,
@@ -46,6 +39,8 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
 
+if not library().bundled and not TYPE_CHECKING:
+    from nervix_ffi._adapter.subscriptions import EmulatedCursor as Cursor
 
 #: Small events are decoded together, which is much faster, up to this many rows.
 MAX_DECODED_ROWS = 1000
@@ -82,13 +77,7 @@ class Subscription(Stream[Event]):
         self.name = name
         self.generation = generation
         self.schema = schema
-        data = encode(name, "the name")
-        out = Owner("nxx_subscription", lib.nxx_subscription_free)
-        check(
-            lib.nxx_session_subscription(session.pointer, data, len(data), generation, out.address)
-        )
-        self._pointer = out.pointer
-        self._schemas = SchemaCache()
+        self._cursor = Cursor(session, name, generation, schema)
         #: The rows that were decoded last, after the arguments of ``rows`` that they are for.
         self._decoded: tuple[Any, bool, DecodedRows] | None = None
         self._ended: SubscriptionEnded | None = None
@@ -109,7 +98,7 @@ class Subscription(Stream[Event]):
         Loops over it end normally. The server is notified once no transaction is open.
         """
         self._closed = True
-        lib.nxx_subscription_close(self._pointer)
+        self._cursor.close()
         self._decoded = None
 
     @overload
@@ -142,10 +131,10 @@ class Subscription(Stream[Event]):
             SubscriptionEndedError: The server ended the subscription.
         """
         if model is not None:
-            model_reader(model, (self._schemas.latest or self.schema).fields, True)
+            model_reader(model, (self._cursor.schemas.latest or self.schema).fields, True)
         Deadline(idle_timeout, None)  # Validates it.
         decode = partial(self._decode_rows, model, datetimes and model is None, idle_timeout)
-        return AsyncRowIterator(self._pointer, decode)
+        return iterate(self._cursor, decode)
 
     async def to_arrow(
         self,
@@ -234,7 +223,7 @@ class Subscription(Stream[Event]):
     def _poll(self) -> Event | None:
         """Return the next event if it has arrived."""
         while (event := self._peek(position := self._first_unread())) is not None:
-            if self._advance(position, len(event) if isinstance(event, Rows) else 1):
+            if self._cursor.advance(position, len(event) if isinstance(event, Rows) else 1):
                 break
         return event
 
@@ -249,7 +238,7 @@ class Subscription(Stream[Event]):
             cached = self._decoded
             if cached and cached[:2] == (model, datetimes) and cached[2].has_row(position):
                 return cached[2]
-            if (batch := self._peek_rows(position, MAX_DECODED_ROWS)) is not None:
+            if (batch := self._cursor.peek_rows(position, MAX_DECODED_ROWS)) is not None:
                 if model is None:
                     decoded = DecodedRows(position, batch.rows(datetimes=datetimes), None)
                 else:
@@ -265,7 +254,7 @@ class Subscription(Stream[Event]):
             except DeadlineError:
                 return None
             if event is not None and not isinstance(event, Rows):
-                self._advance(position, 1)
+                self._cursor.advance(position, 1)
 
     async def _collect(
         self,
@@ -276,22 +265,23 @@ class Subscription(Stream[Event]):
     ) -> Any:
         if rows is None and timeout is None:
             raise InvalidArgumentError("pass rows, timeout, or both, so that collecting can stop")
+        require("nxx_event_batch", "reading a subscription as Arrow")
         import_pyarrow()
         deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         while True:
             start = self._first_unread()
             batches, end = await self._peek_batches(start, rows, deadline)
             result = await to_thread(partial(self._to_table, batches, convert))
-            if self._advance(start, end - start):
+            if self._cursor.advance(start, end - start):
                 return result
             if deadline.remaining() == 0:
                 return self._to_table([], convert)
 
     async def _peek_batches(
         self, start: int, rows: int | None, deadline: Deadline
-    ) -> tuple[list[Batch], int]:
+    ) -> tuple[list[Batch | Rows], int]:
         """Wait for rows of one schema. Return them and the position that follows them."""
-        batches: list[Batch] = []
+        batches: list[Batch | Rows] = []
         end = start
         missing = math.inf if rows is None else rows
         with suppress(DeadlineError):
@@ -299,7 +289,7 @@ class Subscription(Stream[Event]):
                 await asyncio.sleep(0)  # A backlog must not starve other tasks.
                 if self._first_unread() != start:
                     return [], start
-                batch = self._peek_rows(end, math.ceil(min(missing, MAX_BATCH_ROWS)))
+                batch = self._cursor.peek_rows(end, math.ceil(min(missing, MAX_BATCH_ROWS)))
                 if batch is not None:
                     if batches and batch.schema.fields != batches[0].schema.fields:
                         break
@@ -311,13 +301,13 @@ class Subscription(Stream[Event]):
                 elif not await self._wait_for(end, deadline):
                     if batches:
                         break
-                    self._advance(start, end - start)
+                    self._cursor.advance(start, end - start)
                     self._raise_if_ended()
                     raise ClosedError(self._closed_message)
                 deadline.check("no rows were read")
         return batches, end
 
-    def _to_table(self, batches: list[Batch], convert: Callable[[Any], Any]) -> Any:
+    def _to_table(self, batches: list[Batch | Rows], convert: Callable[[Any], Any]) -> Any:
         if not batches:
             return convert(arrow_schema(self.schema).empty_table())
         table = import_pyarrow().Table.from_batches([batch.to_arrow() for batch in batches])
@@ -328,34 +318,19 @@ class Subscription(Stream[Event]):
         """Return the first unread position. Raises ClosedError if the session is closed."""
         self._session.read_log()
         self._session.pointer  # noqa: B018
-        return lib.nxx_subscription_position(self._pointer)
+        return self._cursor.position()
 
     def _peek(self, position: int) -> Event | None:
         """Return the event at a position if it has arrived, and log it unless it has rows."""
-        native = Owner("nx_event", lib.nx_event_release)
-        check(lib.nxx_subscription_peek(self._pointer, position, native.address))
-        if not native:
-            return None
-        event = read_event(native.pointer, self._schemas, self.schema)
+        event = self._cursor.peek(position)
         if isinstance(event, SubscriptionEnded):
             self._ended = event
         return event
 
-    def _peek_rows(self, position: int, count: int) -> Batch | None:
-        native = Owner("nx_batch", lib.nx_batch_release)
-        check(lib.nxx_subscription_peek_rows(self._pointer, position, count, native.address))
-        if not native:
-            return None
-        return Batch(self._schemas.read(lib.nx_batch_schema, native.pointer), native.pointer)
-
-    def _advance(self, position: int, count: int) -> bool:
-        return call_atomically(lib.nxx_subscription_advance, self._pointer, position, count)
-
     async def _wait_for(self, position: int, deadline: Deadline) -> bool:
         """Wait for the event at a position. Return False if the subscription ends before it."""
         arrived = ffi.new("bool *")
-        function = bind(lib.nxx_subscription_wait, self._pointer)
-        await wait(self._session, function, deadline, position, TOKEN, arrived)
+        await wait(self._session, self._cursor.wait, deadline, position, TOKEN, arrived)
         return bool(arrived[0])
 
     def _raise_if_ended(self) -> None:

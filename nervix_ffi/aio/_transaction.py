@@ -7,11 +7,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import lib, library
+from nervix_ffi._native.marshal import require
+from nervix_ffi._native.partial import reported
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome, PreviewId, TransactionStatus
 from nervix_ffi._util.pickling import Uncopyable
-from nervix_ffi.enums import TransactionBinding
+from nervix_ffi.enums import Disposition, TransactionBinding
 from nervix_ffi.errors import Error, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -51,15 +53,26 @@ class Transaction(Uncopyable):
         #: The latest COMMIT, until its outcome has been read.
         self._commit: Execution | None = None
         self.domain = domain
-        #: The status after the latest command, or None before BEGIN.
-        self.status: TransactionStatus | None = None
-        #: The preview from the latest append or inspection, for ``commit(expected=...)``.
-        self.preview: PreviewId | None = None
+        #: Identifies it to the library, once it has begun.
+        self._id: str | None = None
+        self._status: TransactionStatus | None = None
+        self._preview: PreviewId | None = None
 
     def __repr__(self) -> str:
-        return (
-            f"<Transaction of {self.domain}, {self.status.state if self.status else 'not begun'}>"
-        )
+        state = "not begun" if self._id is None else "begun"
+        return f"<Transaction of {self.domain}, {self._status.state if self._status else state}>"
+
+    @property
+    def status(self) -> TransactionStatus | None:
+        """The status after the latest command, or None before BEGIN. Needs the bundled library."""
+        require("nxx_outcome_transaction", "Transaction.status")
+        return self._status
+
+    @property
+    def preview(self) -> PreviewId | None:
+        """The latest preview, for ``commit(expected=...)``. Needs the bundled library."""
+        require("nxx_outcome_admission", "Transaction.preview")
+        return self._preview
 
     def _binding(self) -> int:
         """Return whether the transaction is active, lost or finished."""
@@ -68,7 +81,7 @@ class Transaction(Uncopyable):
     @property
     def finished(self) -> bool:
         """Whether it was committed, reverted or taken over, or has failed or expired."""
-        return self.status is not None and self._binding() != TransactionBinding.ACTIVE
+        return self._id is not None and self._binding() != TransactionBinding.ACTIVE
 
     async def __aenter__(self) -> Transaction:
         try:
@@ -105,7 +118,8 @@ class Transaction(Uncopyable):
             UncertainError: The outcome is unknown. Call this again, as after DeadlineError.
         """
         outcome = await self._begin.run(timeout=timeout, cancel=cancel)
-        self.status = outcome.transaction
+        self._status = reported(outcome, "transaction")
+        self._id = self._status.id if self._status else self._begin.reference
         return outcome
 
     async def execute(
@@ -168,8 +182,9 @@ class Transaction(Uncopyable):
             UncertainError: The outcome is unknown. Call this again, or rerun ``error.execution``.
         """
         # The reply to an interrupted COMMIT may have ended the transaction. A new COMMIT would
-        # then be refused, even if that one succeeded.
-        if self._commit is None or self._binding() != TransactionBinding.FINISHED:
+        # then be refused, even if that one succeeded. Only the bundled library sees that reply.
+        is_unanswered = library().bundled and self._binding() != TransactionBinding.FINISHED
+        if self._commit is None or is_unanswered:
             self._commit = self._prepare("COMMIT;", expected)
             self._commit._on_outcome = self._record_commit
         return await self._commit.run(timeout=timeout, cancel=cancel)
@@ -187,25 +202,24 @@ class Transaction(Uncopyable):
         return await self._prepare("REVERT;").run(timeout=timeout, cancel=cancel)
 
     def _prepare(self, query: str, preview: PreviewId | None = None, line: int = 1) -> Execution:
-        if self.status is None:
+        if self._id is None:
             raise InvalidArgumentError(
                 "the transaction has not begun: use it in a with block, or call begin()"
             )
-        execution = self._session._prepare(
-            query, self.domain, self.status.id, line, preview=preview
-        )
+        execution = self._session._prepare(query, self.domain, self._id, line, preview=preview)
         execution._on_outcome = self._record_outcome
         return execution
 
     def _record_commit(self, outcome: Outcome) -> None:
         self._record_outcome(outcome)
-        self._commit = None
+        if library().bundled or outcome.disposition != Disposition.OUTCOME_UNKNOWN:
+            self._commit = None
 
     def _record_outcome(self, outcome: Outcome) -> None:
-        self.status = outcome.transaction or self.status
-        self.preview = outcome.preview or self.preview
-        if outcome.impact is not None and self.status is not None:
+        self._status = status = reported(outcome, "transaction") or self._status
+        self._preview = reported(outcome, "preview") or self._preview
+        if status is not None and outcome.impact is not None:
             # Only an inspection of this transaction at its current position counts (X-4).
             preview = outcome.impact.preview
-            if (preview.transaction, preview.position) == (self.status.id, self.status.accepted):
-                self.preview = preview
+            if (preview.transaction, preview.position) == (status.id, status.accepted):
+                self._preview = preview

@@ -15,6 +15,8 @@ from rich.live import Live
 from rich.text import Text
 
 from nervix_ffi import (
+    REDACTED,
+    Batch,
     DeadlineError,
     Event,
     Gap,
@@ -23,7 +25,9 @@ from nervix_ffi import (
     Subscription,
     SubscriptionEnded,
     SubscriptionEndedError,
+    library,
 )
+from nervix_ffi._data.arrow import ArrowRows, import_pyarrow
 from nervix_ffi._data.convert import format_rows
 from nervix_ffi._load.options import FORMATS
 from nervix_ffi._load.paths import detect_format
@@ -42,6 +46,29 @@ COLUMN_SLACK = 4
 COLUMN_GAP = 3
 
 
+class _RepackedRows(ArrowRows):
+    """An event of another library, which has no Arrow form, converted through its dicts."""
+
+    def __init__(self, event: Rows) -> None:
+        arrow = import_pyarrow()
+        fields = event.schema.fields
+        schema = Schema(tuple(f._replace(nullable=f.nullable or f.sensitive) for f in fields))
+        rows = [{k: None if v is REDACTED else v for k, v in row.items()} for row in event.rows()]
+        batch = Batch.from_data(schema, rows).to_arrow()
+        marked = arrow.schema(
+            column.with_metadata({"nervix.redacted": "true"}) if field.sensitive else column
+            for field, column in zip(fields, batch.schema)
+        )
+        self._batch = arrow.RecordBatch.from_arrays(batch.columns, schema=marked)
+
+    def __len__(self) -> int:
+        return len(self._batch)
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
+        capsules: tuple[object, object] = self._batch.__arrow_c_array__()
+        return capsules
+
+
 class Screen:
     """A growing table, or blocks for wide rows. Of a burst of rows, it shows the newest."""
 
@@ -49,9 +76,9 @@ class Screen:
         self._names = names
         self._widths = [0] * len(names)
         self._lines_since_header = out.height
-        self._pending: list[tuple[Rows, int]] = []
+        self._pending: list[tuple[Rows | _RepackedRows, int]] = []
 
-    def add(self, rows: Rows, limit: int | None = None) -> None:
+    def add(self, rows: Rows | _RepackedRows, limit: int | None = None) -> None:
         """Queue the rows, or the first ``limit`` of them."""
         self._pending.append((rows, len(rows) if limit is None else min(limit, len(rows))))
 
@@ -187,7 +214,8 @@ def follow(
                         raise SubscriptionEndedError(
                             "The relay's schema has changed; watch it again."
                         )
-                    sink.add(event, None if count is None else count - seen)
+                    rows = event if library().bundled else _RepackedRows(event)
+                    sink.add(rows, None if count is None else count - seen)
                     seen += len(event)
                     if count is not None and seen >= count:
                         return missing

@@ -6,6 +6,7 @@ import inspect
 from enum import Enum
 from functools import cached_property
 from itertools import chain
+from pathlib import Path
 from types import ModuleType
 
 import pytest
@@ -70,11 +71,34 @@ def test_every_public_method_is_listed() -> None:
     assert not (covered | PLAIN) - methods - exports, "these no longer exist"
 
 
+def interrupt(group: str, **environment: str) -> str:
+    """Interrupt the cases of a group, and return the report."""
+    sample = [f"--sample={SAMPLE}"] if STRESS_SEED is None else []
+    # Both allocators overwrite what is freed, so that a later use or release crashes.
+    environment |= {"MALLOC_PERTURB_": "165", "PYTHONMALLOC": "debug"}
+    result = run_python("-m", "tests.faults.interruptions", *sample, *GROUPS[group], **environment)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
 @pytest.mark.rule("B-1", "B-2", "B-14", "B-15")
 @pytest.mark.parametrize("group", GROUPS)
 def test_interrupted_methods(group: str) -> None:
-    sample = [f"--sample={SAMPLE}"] if STRESS_SEED is None else []
-    # Both allocators overwrite what is freed, so that a later use or release crashes.
-    environment = {"MALLOC_PERTURB_": "165", "PYTHONMALLOC": "debug"}
-    result = run_python("-m", "tests.faults.interruptions", *sample, *GROUPS[group], **environment)
-    assert result.returncode == 0, result.stdout + result.stderr
+    interrupt(group)
+
+
+@pytest.mark.parametrize(
+    ("group", "supported"),
+    [
+        ("commands", "Transaction.commit"),
+        ("subscriptions", "Subscription.rows"),
+        ("consumers", "Consumer.next"),
+        ("producers", "Producer.load"),
+        ("others", "Rows.rows"),
+    ],
+)
+def test_interrupted_methods_on_official_library(
+    group: str, supported: str, imitations: dict[int, Path]
+) -> None:
+    report = interrupt(group, NERVIX_CLIENT_LIBRARY=str(imitations[3]))
+    assert f"{supported}: {SAMPLE} points" in report or STRESS_SEED is not None

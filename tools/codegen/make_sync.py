@@ -45,7 +45,6 @@ CHANGES = (
     (r"\bAwaitable\[([\w |]+)\]", r"\1"),
     (r" \| AsyncIterable\[\w+\]", ""),
     (r"\bStopAsyncIteration\b", "StopIteration"),
-    (r"\bAsyncRowIterator\b", "iterate_rows"),
     (r"\bAsyncIterator\b", "Iterator"),
     (r"\bAwaitable, ", ""),
     (r"__a(enter|exit|iter|next)__", r"__\1__"),

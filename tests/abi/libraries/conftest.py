@@ -14,6 +14,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS
+from tests.support import TIMEOUT_S
 
 
 def _unload() -> dict[str, Any]:
@@ -63,3 +64,10 @@ def node() -> Iterator[LoopbackNode]:
 def session(nervix: Any, node: LoopbackNode) -> Iterator[Any]:
     with nervix.connect(node.uri, domain="shop") as opened:
         yield opened
+
+
+@pytest.fixture
+def patient_clean_up(nervix: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the adapter finish its work in the background, however busy the machine is."""
+    if not nervix.library().bundled:
+        monkeypatch.setattr(nervix._adapter.sessions, "CLEAN_UP_TIMEOUT_S", TIMEOUT_S)

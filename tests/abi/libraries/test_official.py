@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import importlib
+import signal
+import time
 from typing import Any
 
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS
-from tests.support import BackgroundCall, wait
+from tests.support import TIMEOUT_S, BackgroundCall, wait
+from tests.support.programs import program, run_python
 
 pytestmark = pytest.mark.parametrize("nervix", GENERATIONS, indirect=True)
 
@@ -29,7 +32,8 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
     closed = nervix.connect(node.uri)
     closed.close()
     for call in (
-        session.transaction,
+        lambda: session.transaction().status,
+        lambda: session.transaction().preview,
         session.stats,
         session.notices,
         session.next_notice,
@@ -42,8 +46,6 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
         event.to_arrow,
         lambda: session.server,
         lambda: session.connection_state,
-        lambda: session.subscribe("sales"),
-        lambda: session.subscription(outcome),
         lambda: session.relay_state("sales"),
         lambda: session.plan("STOP;"),
         lambda: session.open_consumer("ledger", reopen=True),
@@ -120,3 +122,116 @@ def test_interrupted_subscribe_is_uncertain(nervix: Any, node: LoopbackNode, ses
         execution.run()
     session.execute("DELETE SUBSCRIPTION watch;")
     assert execution.run().completed
+
+
+def test_session_has_one_reader_of_events(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    def assert_refused(call: Any, *arguments: str) -> None:
+        with pytest.raises(nervix.UnsupportedError, match="open another session"):
+            call(*arguments)
+
+    with session.subscribe("sales", name="watch") as sales:
+        assert_refused(session.subscribe, "sales")
+        assert_refused(session.subscribe, "CREATE SUBSCRIPTION watch TO sales;")
+        assert_refused(session.execute, "CREATE SUBSCRIPTION other TO sales;")
+        assert_refused(session.next_event)
+        node.publish("sales", ROWS, domain="shop")
+        with pytest.raises(nervix.UnsupportedError, match="Arrow"):
+            sales.to_arrow(1)
+        assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
+    outcome = session.execute("CREATE SUBSCRIPTION watch TO sales;")
+    assert_refused(session.subscribe, "sales")
+    session.execute("SHOW CLUSTER STATUS;")
+    wait(node, subscriptions={"exactly": 1})
+    node.publish("sales", ROWS, domain="shop")
+    with session.subscription(outcome) as sales:
+        assert next(sales.rows()) == ROWS[0]
+
+
+def test_subscription_continues_after_overflow(
+    nervix: Any, node: LoopbackNode, session: Any
+) -> None:
+    with session.subscribe("sales", where="cents > $1", params=[0]) as sales:
+        for opened in (2, 3):
+            node.publish("sales", [{"item": "x" * (2 << 20), "cents": 1}], domain="shop")
+            assert sales.next(timeout=TIMEOUT_S).kind.name == "CONSUMER_OVERFLOW"
+            wait(node, frames={"out": {"SubscribeOutcome": opened}})
+            node.publish("sales", [{"item": "free", "cents": 0}, *ROWS], domain="shop")
+            assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
+
+
+def test_unread_events_are_bounded(
+    nervix: Any, node: LoopbackNode, session: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(nervix._adapter.subscriptions, "MAX_UNREAD_BYTES", 0)
+    with session.subscribe("sales") as sales:
+        for _ in range(40):
+            node.publish("sales", ROWS, domain="shop")
+        session.execute("SHOW CLUSTER STATUS;")
+        assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
+        assert sales.next(timeout=TIMEOUT_S).kind.name == "CONSUMER_OVERFLOW"
+
+
+@pytest.mark.parametrize(("events", "overflows"), [(32, False), (33, True)])
+def test_imitation_holds_few_events(
+    node: LoopbackNode, session: Any, events: int, overflows: bool
+) -> None:
+    session.execute("CREATE SUBSCRIPTION watch TO sales;")
+    for _ in range(events):
+        node.publish("sales", ROWS, domain="shop")
+    wait(node, frames={"out": {"SubscriptionRows": events}})
+    session.execute("SHOW CLUSTER STATUS;")
+    assert session.next_event().rows() == ([] if overflows else ROWS)
+
+
+def test_imitation_reconnects_only_in_a_call(node: LoopbackNode, session: Any) -> None:
+    session.execute("CREATE SUBSCRIPTION watch TO sales;")
+    with session.open_producer("till") as till:
+        till.send(ROWS)
+        node.control("cut")
+        time.sleep(0.3)  # The bundled library would reconnect at once.
+        assert (till.state.name, node.counts()["sessions"]["open"]) == ("INTERRUPTED", 0)
+        assert till.send(ROWS, timeout=TIMEOUT_S).completed
+    assert session.next_event().kind.name == "INTERRUPTED", "the unread rows were kept"
+
+
+@pytest.mark.parametrize("call", ["flush", "send", "result", "poll", "execute"])
+def test_signal_handler_during_collection(
+    nervix: Any, session: Any, monkeypatch: Any, call: str
+) -> None:
+    """The handler runs while the main thread takes outcomes from the library."""
+
+    def handle(*_: object) -> None:
+        try:
+            calls[call]()
+            results.append("returned")
+        except nervix.UnsupportedError:
+            results.append("refused")
+
+    def list_resolved(producer: object) -> Any:
+        monkeypatch.undo()
+        signal.raise_signal(signal.SIGUSR1)
+        return nervix._adapter.ledger._list_resolved(producer)
+
+    results: list[str] = []
+    with session.open_producer("till") as till:
+        submission = till.submit(ROWS)
+        calls = {
+            "flush": till.flush,
+            "send": lambda: till.send(ROWS),
+            "result": submission.result,
+            "poll": submission.done,
+            "execute": lambda: session.execute("SHOW CLUSTER STATUS;"),
+        }
+        monkeypatch.setattr(nervix._adapter.ledger, "_list_resolved", list_resolved)
+        previous = signal.signal(signal.SIGUSR1, handle)
+        try:
+            assert submission.result(timeout=TIMEOUT_S).completed
+        finally:
+            signal.signal(signal.SIGUSR1, previous)
+    assert results == ["returned" if call in ("poll", "execute") else "refused"]
+
+
+def test_inherited_handles_never_enter_the_library(nervix: Any, node: LoopbackNode) -> None:
+    library = nervix.library().path
+    result = run_python(program("abi/fork_handles"), node.uri, NERVIX_CLIENT_LIBRARY=library)
+    assert (result.returncode, result.stdout, result.stderr) == (0, "child\nparent\n", "")

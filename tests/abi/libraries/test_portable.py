@@ -263,9 +263,8 @@ def test_session_reader_leaves_events_to_clock(nervix: Any, session: Any) -> Non
         assert clock.next(timeout=TIMEOUT_S).generation == 2
 
 
-def test_exception_detaches_clock(nervix: Any, session: Any, monkeypatch: Any) -> None:
-    if not nervix.library().bundled:
-        monkeypatch.setattr(nervix._adapter.sessions, "DETACH_TIMEOUT_S", TIMEOUT_S)
+@pytest.mark.usefixtures("patient_clean_up")
+def test_exception_detaches_clock(session: Any) -> None:
     with suppress(KeyError), session.attach_clock() as clock:
         raise KeyError
     assert BackgroundCall(lambda: list(clock)).result() == []

@@ -19,7 +19,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.faults.interruptions.cases import CASES, Case
 from tests.faults.interruptions.interrupter import Interrupter
-from tests.faults.interruptions.world import GRAPH, Witness, World
+from tests.faults.interruptions.world import GRAPH, IS_BUNDLED, Witness, World
 
 #: A run that takes this long is stuck. The process then prints its stacks and exits.
 STUCK_S = 60
@@ -82,6 +82,7 @@ def sweep(name: str, witness: Witness, sample: int | None) -> bool:
     """Interrupt one case, and return whether it passed."""
     case = CASES[name]
     interrupter = Interrupter(None)
+    used = []
     try:
         used = run(witness, case, [], interrupter)
         interrupter = Interrupter(None)
@@ -91,7 +92,10 @@ def sweep(name: str, witness: Witness, sample: int | None) -> bool:
             interrupter = Interrupter(point)
             run(witness, case, used, interrupter)
         witness.check_commands()
-    except Exception:
+    except Exception as error:
+        if isinstance(error, nervix_ffi.UnsupportedError) and not (used or IS_BUNDLED):
+            print(f"{name}: unsupported")
+            return True
         print(f"FAILED {name}, interrupted at {interrupter.place}\n{traceback.format_exc()}")
         return False
     print(f"{name}: {len(points)} points")

@@ -29,6 +29,7 @@ PLAIN = {
     ),
     *("Timestamp", "Gap.is_lower_bound", "Gap.rows", "Schema.names", "Session.closed"),
     *("Plan.checked", "Plan.steps", "Plan.unchecked", "get_include", "library", "Graph"),
+    *("Transaction.preview", "Transaction.status"),
 }
 
 
@@ -93,7 +94,7 @@ CASES: dict[str, Case] = {
     "connect": lambda w: nervix_ffi.connect(w.node.uri, domain=DOMAIN),
     "CancelToken.trigger": lambda w: nervix_ffi.CancelToken().trigger(),
     "Session.__enter__": lambda w: block(w.session),
-    "Session.attach_clock": lambda w: w.session.attach_clock("paced"),
+    "Session.attach_clock": lambda w: w.paced_session.attach_clock(),
     "Session.close": lambda w: w.session.close(),
     "Session.connect_options": lambda w: w.session.connect_options(),
     "Session.connection_state": lambda w: w.session.connection_state,

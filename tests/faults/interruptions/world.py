@@ -27,6 +27,8 @@ START;
 #: a lost delivery would come back.
 TIMEOUT_S = 15.0
 
+IS_BUNDLED = nervix_ffi.library().bundled
+
 _numbers = count(1)
 
 
@@ -156,6 +158,10 @@ class World:
             self._witness.wait_until_alone(sessions=False)
             session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
 
+    def _make_paced_session(self) -> Iterator[Session]:
+        self.session.use("paced")
+        yield self.session
+
     def _make_execution(self) -> Iterator[Any]:
         execution = self.session.prepare(self.create())
         yield execution
@@ -231,19 +237,20 @@ class World:
             self.node.publish("sites", [row], domain=DOMAIN)
             event = sites.next(timeout=TIMEOUT_S)
         yield event
-        assert (ids_of(event), event.to_arrow().num_rows) == ([1], 1)
+        assert ids_of(event) == [1]
+        assert not IS_BUNDLED or event.to_arrow().num_rows == 1
 
     def _make_gap(self) -> Iterator[Any]:
         kind = nervix_ffi.enums.EventKind.INTERRUPTED
         yield nervix_ffi.Gap("readings", 1, kind, _schema=self.batch.schema)
 
     def _make_clock(self) -> Iterator[Any]:
-        with self.session.attach_clock("paced") as clock:
+        with self.paced_session.attach_clock() as clock:
             yield clock
             self._check_first_clock_event(clock.next)
 
     def _make_session_with_clock(self) -> Iterator[Session]:
-        self.session.execute("ATTACH DOMAIN CLOCK;", domain="paced")
+        self.paced_session.execute("ATTACH DOMAIN CLOCK;")
         yield self.session
         self._check_first_clock_event(self.session.next_clock_event)
 

@@ -1,0 +1,139 @@
+"""Executions, and the transaction that their outcomes imply."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from nervix_ffi._adapter.calls import check_token
+from nervix_ffi._native.lexer import fold_name, tokenize
+from nervix_ffi._native.library import ffi, official
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check
+from nervix_ffi._native.owner import Owner
+from nervix_ffi._plexus.statements import BOUNDARIES, split
+from nervix_ffi.enums import Disposition
+from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentError, UncertainError
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+
+class Command(NamedTuple):
+    """The facts of an execution, which outlive it."""
+
+    reference: bytes
+    query: str
+    #: The domain that was selected when it was prepared.
+    domain: bytes | None
+
+
+class Execution:
+    """A native execution, and what its statements say about it."""
+
+    def __init__(self, session: CData, query: str, domain: bytes | None = None) -> None:
+        statements = split(query)
+        #: Not owned.
+        self.session = ffi.cast("nx_session *", session)
+        self.kinds = {statement.kind for statement in statements}
+        # A client-side statement is refused beside others (L-2).
+        self.kind = statements[0].kind if len(statements) == 1 else ""
+        self.selects = statements[0].selects if self.kind else None
+        #: The name of the subscription that it creates or deletes.
+        self.name = ""
+        if self.kind.endswith("SUBSCRIPTION") and (words := tokenize(query, comments=False)[2:]):
+            self.name = fold_name(words[0].text.strip("`"), "subscription")
+        #: The reference of the BEGIN whose transaction it must join, if any.
+        self.transaction: bytes | None = None
+        #: That of its last run: None before the first, and OUTCOME_UNKNOWN after an interruption.
+        self.disposition: int | None = None
+        #: For a BEGIN, whether its transaction was committed, reverted or abandoned.
+        self.has_ended = False
+        data = query.encode()
+        out = Owner("nx_execution", official.nx_execution_free)
+        check(official.nx_session_prepare(session, data, len(data), NULL, out.address))
+        self.pointer = out.pointer
+        (reference,) = call_with_outputs(official.nx_execution_reference, out.pointer, out="bytes")
+        self.command = Command(reference, query, domain)
+
+    @property
+    def is_uncertain(self) -> bool:
+        """Whether it may have run, with an outcome that only another run can tell."""
+        return self.disposition == Disposition.OUTCOME_UNKNOWN
+
+    def run(self, token: CData, out: CData | None = None) -> bool:
+        """Return whether it completed. The caller keeps the session alive."""
+        check_token(token)
+        outcome = Owner("nx_outcome", official.nx_outcome_free)
+        out = outcome.address if out is None else out
+        try:
+            check(official.nx_session_execute(self.session, self.pointer, token, out))
+        except (CancelledError, DeadlineError, UncertainError):
+            if self.disposition != Disposition.COMPLETED:
+                self.disposition = Disposition.OUTCOME_UNKNOWN
+            raise
+        self.disposition = official.nx_outcome_disposition(out[0])
+        return bool(self.disposition == Disposition.COMPLETED)
+
+
+class Transaction:
+    """The transaction of a session, as far as outcomes without a status reveal it."""
+
+    def __init__(self) -> None:
+        #: The command that began it, until one has ended it.
+        self.begin: Execution | None = None
+        #: A BEGIN whose transaction must be ended before the next command.
+        self.abandoned: Execution | None = None
+        self._commit: Execution | None = None
+        #: A refusal does not say whether the transaction has expired or was taken over.
+        self._may_be_lost = False
+
+    def run(self, execution: Execution, token: CData, out: CData | None = None) -> bool:
+        """Run a command, and return whether it completed."""
+        if execution.disposition == Disposition.COMPLETED:  # It only recovers its outcome.
+            return execution.run(token, out)
+        if execution.transaction is not None and execution.disposition is None:
+            self._check_open(execution, token)
+        if execution.kind == "COMMIT":
+            self._commit = execution
+        completed = False
+        try:
+            completed = execution.run(token, out)
+        finally:
+            self._record(execution, completed)
+        return completed
+
+    def _record(self, execution: Execution, completed: bool) -> None:
+        if completed and "BEGIN" in execution.kinds:
+            self.begin = execution
+            execution.has_ended = False
+            self._commit = None
+            self._may_be_lost = False
+        was_absent = execution.kind == "REVERT" and execution.disposition == Disposition.FAILED
+        if self.begin and (was_absent or (completed and execution.kind in ("COMMIT", "REVERT"))):
+            self.begin.has_ended = True
+            self.begin = None
+        if not completed or (not execution.kind and execution.kinds.intersection(BOUNDARIES)):
+            self._may_be_lost = True
+
+    def _check_open(self, execution: Execution, token: CData) -> None:
+        """Keep a command from running outside its transaction, or in another one."""
+        is_ending = execution.kind in ("COMMIT", "REVERT")
+        # Without a transaction, the library itself refuses to end one.
+        begin = self.begin
+        is_allowed = begin.command.reference == execution.transaction if begin else is_ending
+        if is_allowed and self._may_be_lost and not is_ending:
+            is_allowed = Execution(execution.session, "DESCRIBE TRANSACTION;").run(token)
+            self._may_be_lost = not is_allowed
+        if not is_allowed:
+            raise InvalidArgumentError("the transaction has ended; begin a new one")
+
+    def end_abandoned(self, token: CData) -> None:
+        """Recover an uncertain BEGIN or COMMIT (X-5), and revert what is then still open."""
+        if (begin := self.abandoned) is None:
+            return
+        if begin.is_uncertain:
+            self.run(begin, token)
+        elif self.begin is begin and self._commit is not None and self._commit.is_uncertain:
+            self.run(self._commit, token)
+        if self.begin is begin:
+            self.run(Execution(begin.session, "REVERT;"), token)
+        self.abandoned = None
