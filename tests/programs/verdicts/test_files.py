@@ -7,18 +7,21 @@ import re
 import sqlite3
 import subprocess
 import sys
+import threading
+import time
 from contextlib import closing
 from datetime import datetime, timezone
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined, _store
+from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined, _journal, _store
 from nervix_ffi.verdicts.__main__ import main
 from tests.programs.verdicts.helpers import rejection, resume, suspend
-from tests.support import TIMEOUT_S, eventually, full_disk, wait
+from tests.support import TIMEOUT_S, BackgroundCall, eventually, full_disk, wait
 from tests.support.endpoints import override_reply, rows
 from tests.support.programs import run_python
 
@@ -221,3 +224,41 @@ def test_prune_deletes_only_accepted_writes(
         journal._file.change(changes, "batch_id = :id", state=state, id=write.batch_id)
     journal.prune(datetime.max.replace(tzinfo=timezone.utc))
     assert [record.state for record in journal._file.records("TRUE ORDER BY number")] == kept
+
+
+def test_commit_wakes_waiters_at_once(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_store, "POLL_S", 10 * TIMEOUT_S)
+    checked = threading.Event()
+    with closing(_store.JournalFile(path)) as file:
+
+        def is_written() -> bool:
+            ids = file.ids("TRUE")
+            checked.set()
+            return bool(ids)
+
+        waiting = BackgroundCall(lambda: file.until(is_written))
+        assert checked.wait(TIMEOUT_S)
+        file.add(batch_id="a", destination="", kind="", note="", data="", idempotent=False)
+        assert waiting.result()
+
+
+def test_reads_the_format_of_earlier_runs(journal: WriteJournal) -> None:
+    assert journal._file._execute("PRAGMA user_version") == [(2,)]
+
+
+def test_each_new_error_is_logged_once(
+    journal: WriteJournal, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses = Mock()
+    monkeypatch.setattr(_journal, "time", Mock(wraps=time, sleep=pauses))
+    for message in "bbca":
+        journal._attempt(Mock(side_effect=OSError(message)))
+    assert [str(record.exc_info[1]) for record in caplog.records] == list("bca")
+    assert pauses.call_count == 4
+
+
+def test_cli_needs_exactly_one_file(journal: WriteJournal, monkeypatch: pytest.MonkeyPatch) -> None:
+    for arguments in ([], [journal.path] * 2, [f"{journal.path}.missing"]):
+        monkeypatch.setattr(sys, "argv", ["verdicts", *arguments])
+        with pytest.raises(SystemExit, match="usage"):
+            main()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import itertools
 import os
 import sys
@@ -20,6 +21,7 @@ from nervix_ffi import aio
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
+from nervix_ffi.verdicts._sender import is_usable, name_destination
 from tests.programs.verdicts.helpers import rejection, resume, suspend
 from tests.support import DOMAIN, TIMEOUT_S, connect, eventually, wait
 from tests.support.endpoints import GRAPH, override_reply, producer, rows
@@ -265,3 +267,63 @@ def test_closing_journal_claims_nothing(
     write = journal.submit(quick, rows(1))
     journal._file.closing = True
     assert journal._sender._claim(write.batch_id) is None
+
+
+def test_timeout_ends_close_and_releases_the_producer(
+    session: nervix_ffi.Session, journal: WriteJournal, path: Path
+) -> None:
+    write = journal.submit(producer(session, "gated"), rows(1))
+    (batches,) = journal._sender._batches.values()
+    journal.close(timeout=0)
+    journal._sending.join(TIMEOUT_S)
+    with pytest.raises(nervix_ffi.ClosedError):
+        batches.next(timeout=0)
+    with WriteJournal(path) as reopened:
+        assert reopened.find(write.batch_id).record.state == "undetermined"
+
+
+def test_replaced_producer_is_released(
+    session: nervix_ffi.Session, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    journal.submit(quick, rows(1)).wait(timeout=TIMEOUT_S)
+    replacement = producer(session)
+    journal.submit(replacement, rows(2)).wait(timeout=TIMEOUT_S)
+    eventually(lambda: list(journal._sender._batches) == [replacement])
+
+
+def test_batch_of_the_largest_size_is_sent(
+    quick: nervix_ffi.Producer, journal: WriteJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grant = dataclasses.replace(quick.grant, max_batch_rows=2)
+    monkeypatch.setattr(nervix_ffi.Producer, "grant", property(lambda _: grant))
+    journal.submit(quick, rows(1, 2)).wait(timeout=TIMEOUT_S)
+    with pytest.raises(nervix_ffi.InvalidArgumentError):
+        journal.submit(quick, rows(1, 2, 3))
+
+
+def test_failed_submit_is_not_an_attempt(
+    quick: nervix_ffi.Producer, journal: WriteJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_once(*_: object, **__: object) -> None:
+        monkeypatch.undo()
+        raise nervix_ffi.DeadlineError("no credit")
+
+    monkeypatch.setattr(nervix_ffi.InFlight, "submit", fail_once)
+    write = journal.submit(quick, rows(1), timeout=0)
+    write.wait(timeout=TIMEOUT_S)
+    assert write.record.attempts == 1
+
+
+def test_command_waits_for_its_own_domain(node: LoopbackNode) -> None:
+    with connect(node) as session:
+        destination = name_destination(session)
+        assert is_usable(session, destination)
+        assert not is_usable(session, "domain other")
+    assert not is_usable(session, destination)
+
+
+def test_settled_write_releases_its_target(
+    session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=TIMEOUT_S)
+    eventually(lambda: not journal._sender.unsent)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from datetime import datetime, timezone
 from pathlib import Path
 from queue import Queue
@@ -21,9 +22,11 @@ from nervix_ffi.verdicts import (
     WriteJournal,
     WriteRejected,
     WriteUndetermined,
+    _sender,
     classify_mutation_error,
 )
 from nervix_ffi.verdicts._sender import _classify_command
+from nervix_ffi.verdicts._store import JournalFile
 from tests.programs.verdicts.helpers import (
     OTHER_FIELDS,
     change_schema,
@@ -110,6 +113,7 @@ def test_error_and_listener_identify_write(
         "hold",
         "seat A1",
     )
+    assert "row 1" not in repr(record)
     assert pyarrow.ipc.open_stream(record.data).read_all().to_pylist() == rows(1)
     awaited = journal.submit(quick, rows(2))
     error = rejection(awaited)
@@ -370,6 +374,54 @@ def test_expired_reference_is_undetermined(
     assert caught.value.code == "outcome_unknown"
 
 
+def test_unsent_command_expires_after_15_minutes(
+    node: LoopbackNode, journal: WriteJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with connect(node) as session:
+        node.control("delay", kind="CommandRequest")
+        journal.execute(session, "CREATE SCHEMA first (i I64);", timeout=0)
+        write = journal.execute(session, "CREATE SCHEMA second (i I64);", timeout=0)
+        written_at = int(write.record.written_at)
+        for seconds, state in ((899, "waiting"), (901, "rejected")):
+            monkeypatch.setattr(time, "time_ns", lambda s=seconds: written_at + s * 10**9)
+            journal._housekeeping()
+            assert write.record.state == state
+    assert rejection(write).code == "expired"
+
+
+@pytest.mark.parametrize(
+    ("age", "state", "is_abandoned"),
+    [
+        (3, "unreachable", True),
+        (3, "connecting", True),
+        (1, "unreachable", False),
+        (3, "online", False),
+    ],
+)
+def test_attempt_ends_after_two_seconds_offline(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    age: int,
+    state: str,
+    is_abandoned: bool,
+) -> None:
+    node.control("delay", kind="CommandRequest")
+    execution = session.prepare("CREATE SCHEMA mine (i I64);")
+    monkeypatch.setattr(_sender, "time", Mock(monotonic=lambda: 100.0 + age))
+    with closing(JournalFile(path)) as file, closing(_sender.Sender(file)) as sender:
+        # Like the library's, this string is not interned.
+        offline = Mock(connection_state="".join(list(state)))
+        sender._selector.add(execution)
+        sender._commands[execution] = _sender._Attempt(Mock(destination="d"), offline, 100.0)
+        file.wake()
+        sender.wait()
+        assert sender.is_idle == is_abandoned
+        if is_abandoned:
+            assert 0.1 < sender.stalled["d"] - (100 + age) < 1
+
+
 def test_command_does_not_join_transaction(
     session: nervix_ffi.Session, journal: WriteJournal
 ) -> None:
@@ -415,6 +467,12 @@ def test_times_are_timestamps(quick: nervix_ffi.Producer, path: Path) -> None:
             journal.submit(quick, rows(1), expires_at=2_000_000_000)
         with pytest.raises(ValueError, match="zone"):
             journal.submit(quick, rows(1), expires_at=datetime(2030, 1, 1))
+        latest = nervix_ffi.Timestamp(2**63 - 1)
+        forever = journal.submit(
+            quick, rows(2), expires_at=datetime.max.replace(tzinfo=timezone.utc)
+        )
+        forever.wait(timeout=TIMEOUT_S)
+        assert forever.record.expires_at == latest
         write = journal.submit(quick, rows(1), expires_at=deadline)
         write.wait(timeout=TIMEOUT_S)
         assert repr(write.record.expires_at) == repr(deadline)
@@ -449,5 +507,33 @@ def test_connection_state_and_pending_reason(
     # The server is healthy but refuses this connection.
     journal.health_url = f"{node._control.geturl()}/health"
     assert journal.connection == "connecting"
+    journal.health_url = f"{node._control.geturl()}/missing"
+    assert journal.connection == "connecting", "an error page is a response too"
     node.stop()
     assert journal.connection == "unreachable"
+
+
+def test_producer_shows_the_connection_state(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    journal.resume(quick)
+    assert journal.connection == "online"
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    eventually(lambda: quick.state is not EndpointState.ACTIVE)
+    assert journal.connection == "connecting"
+
+
+def test_pending_reason_of_each_state(
+    node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    gated = producer(session, "gated", credit_batches=1)
+    sent = journal.submit(gated, rows(1))
+    queued = journal.submit(gated, rows(2), timeout=0)
+    assert "sent" in str(sent.pending_reason)
+    assert "queued" in str(queued.pending_reason)
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    eventually(lambda: journal.undetermined() and gated.state is not EndpointState.ACTIVE)
+    assert sent.pending_reason == sent.record.reason
+    assert "takes no batches" in str(queued.pending_reason)
