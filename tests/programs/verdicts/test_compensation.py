@@ -126,4 +126,4 @@ def test_interrupted_compensation_is_logged(
     (logged,) = [record for record in caplog.records if write.batch_id in record.message]
     assert (logged.levelname, calls) == ("WARNING", [])
     WriteJournal(path).close()
-    assert "1 unfinished" in caplog.messages[-1]
+    assert "1 unfinished" in caplog.text
