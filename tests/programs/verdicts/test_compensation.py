@@ -5,12 +5,13 @@ from __future__ import annotations
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from queue import Queue
+from unittest.mock import Mock
 
 import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined
+from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined, _journal
 from tests.programs.verdicts.helpers import rejection
 from tests.support import TIMEOUT_S, eventually
 from tests.support.endpoints import override_reply, rows
@@ -127,3 +128,17 @@ def test_interrupted_compensation_is_logged(
     assert (logged.levelname, calls) == ("WARNING", [])
     WriteJournal(path).close()
     assert "1 unfinished" in caplog.text
+
+
+def test_handlers_run_on_each_change_without_polling(
+    session: nervix_ffi.Session, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_journal, "POLL_S", 10 * TIMEOUT_S)
+    report = Mock(wraps=WriteJournal._report)
+    monkeypatch.setattr(WriteJournal, "_report", lambda journal: report(journal))
+    undone: Queue[Write] = Queue()
+    with WriteJournal(path=path) as journal:
+        journal.add_compensation("", undone.put)
+        write = journal.execute(session, "DROP RELAY missing;")
+        assert undone.get(timeout=TIMEOUT_S).batch_id == write.batch_id
+        assert report.call_count <= journal._file.changes + 1
