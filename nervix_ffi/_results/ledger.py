@@ -14,6 +14,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Protocol
 
 from nervix_ffi._data.batch import Batch
+from nervix_ffi._native import shutdown
 from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -28,7 +29,7 @@ from nervix_ffi._results.submission import (
     SubmissionOutcome,
     read_submission,
 )
-from nervix_ffi.errors import Error
+from nervix_ffi.errors import DeadlineError, Error
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
@@ -245,6 +246,11 @@ class Ledger:
             reports.callback(self.report_batches, event)
             for writer in reversed(self.writers.copy().values()):
                 reports.callback(writer.report, event)
+            if self.writers and shutdown.exit_flush.started:
+                try:
+                    self.wait(Deadline(0, None))
+                except DeadlineError:  # No time is left for the rows that callbacks would write.
+                    self.begin_flush(closes=True)
 
     def report_batches(self, event: str) -> None:
         """Warn about the submitted batches that are not known to be completed."""

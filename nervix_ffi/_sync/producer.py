@@ -355,7 +355,7 @@ class Producer(Endpoint):
         try:
             flush = self._drain(ledger, deadline, closes=True)
             self._close(deadline)
-            self._drain(ledger, deadline)  # Other threads may have, during the flush.
+            self._drain(ledger, deadline)  # Other threads may have submitted meanwhile.
         except BaseException as error:
             self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise

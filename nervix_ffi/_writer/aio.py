@@ -243,11 +243,12 @@ class Writer(Uncopyable):
         await asyncio.sleep(0)  # A loop of writes must let other tasks run.
         reporter = self._reporter
         reporter.watch()
-        if not IN_HANDLER.get():
+        cause = reporter.cause()
+        if not (cause or IN_HANDLER.get()):
             reporter.deliver()
         batch = ffi.new("uint64_t *")
         native = Owner("nxx_submission", lib.nxx_submission_free)
-        arguments = packed, len(packed), reporter.cause(), TOKEN, batch, native.address
+        arguments = packed, len(packed), cause, TOKEN, batch, native.address
         try:
             await self._wait(self._pointer, lib.nxx_writer_write, deadline, *arguments)
         except InvalidArgumentError as error:

@@ -237,11 +237,12 @@ class Writer(Uncopyable):
         """Do whatever the fast path cannot: deliver failures, wait for room, start a batch."""
         reporter = self._reporter
         reporter.watch()
-        if not IN_HANDLER.get():
+        cause = reporter.cause()
+        if not (cause or IN_HANDLER.get()):
             reporter.deliver()
         batch = ffi.new("uint64_t *")
         native = Owner("nxx_submission", lib.nxx_submission_free)
-        arguments = packed, len(packed), reporter.cause(), TOKEN, batch, native.address
+        arguments = packed, len(packed), cause, TOKEN, batch, native.address
         try:
             self._wait(self._pointer, lib.nxx_writer_write, deadline, *arguments)
         except InvalidArgumentError as error:

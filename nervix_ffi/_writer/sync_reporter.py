@@ -84,14 +84,11 @@ class Reporter:
         return any(report.reporter is self for report in _REPORTS.get())
 
     def cause(self) -> CData:
-        """Return the producer's failure that the caller is handling, or NULL. Ours comes first."""
-        cause = NULL
-        for report in _REPORTS.get():
-            if (reporter := report.reporter) is self:
+        """Return the producer's failure that the caller is handling, or NULL."""
+        for report in reversed(_REPORTS.get()):
+            if (reporter := report.reporter) is not None and reporter._ledger == self._ledger:
                 return report.failure.pointer
-            if reporter is not None and reporter._ledger == self._ledger:
-                cause = report.failure.pointer
-        return cause
+        return NULL
 
     def deliver(self) -> None:
         """Deliver the failures that have arrived, unless the caller is inside a delivery."""

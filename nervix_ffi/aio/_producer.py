@@ -359,7 +359,7 @@ class Producer(Endpoint):
         try:
             flush = await self._drain(ledger, deadline, closes=True)
             await self._close(deadline)
-            await self._drain(ledger, deadline)  # Other tasks may have, during the flush.
+            await self._drain(ledger, deadline)  # Other tasks may have submitted meanwhile.
         except BaseException as error:
             await self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise

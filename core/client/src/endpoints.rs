@@ -8,14 +8,14 @@ use bytes::Bytes;
 use nervix_batch::{difference, Batch, BatchError};
 use nervix_engine::{
     Call, CallResult, Contract, Decision, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
-    OpenRequest, ReopenReason, Role, Settlement, Stop, SubmissionOutcome,
+    OpenRequest, ReopenReason, Role, Settlement, Stop, SubmissionOutcome, WriterOptions,
 };
 use nervix_wire::types::{ProducerAdmission, RowField};
 
 use crate::cancel::Cancel;
 use crate::ledger::{Ledger, Submission};
 use crate::session::{unexpected, Released, Session};
-use crate::writers::{Batching, Writer};
+use crate::writers::Writer;
 
 /// The maximum credit in batches (P-1).
 const MAX_BATCHES: u32 = 1024;
@@ -313,9 +313,9 @@ impl Producer {
     }
 
     /// Creates a writer that sends its batches through this producer.
-    pub fn writer(&self, ledger: &Arc<Ledger>, batching: &Batching) -> Result<Writer, Error> {
+    pub fn writer(&self, ledger: &Arc<Ledger>, options: WriterOptions) -> Result<Writer, Error> {
         ledger.check_session(&self.endpoint.session)?;
-        Writer::new(ledger, self.endpoint.id, &self.current_contract(), batching)
+        Writer::new(ledger, self.endpoint.id, &self.current_contract(), options)
     }
 
     /// Closes the producer and waits for the server to release it.

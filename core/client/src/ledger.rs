@@ -236,7 +236,7 @@ impl Flush {
         self.ledger.wait(Awaited::Flush(self.id), cancel)
     }
 
-    /// Reads the failures that were collected since the last call. Returns their number, and the
+    /// Reads the failures that were collected and not yet read. Returns their number, and the
     /// least certain of them.
     pub fn read(&self) -> Result<(u64, Option<Submission>), Error> {
         let report: Report = self.ledger.enter(|ledger| ledger.read_flush(self.id))?;

@@ -15,21 +15,8 @@ use crate::endpoints::batch_error;
 use crate::ledger::{Group, Ledger, Submission};
 use crate::session::unexpected;
 
-/// A batch is full at this size, unless the producer's limit is lower.
-const MAX_BATCH_BYTES: usize = 1 << 20;
-
 /// Timers fire up to this much late. They are set early, because `linger` is an upper bound.
 const TIMER_SLACK: Duration = Duration::from_millis(1);
-
-/// How a writer forms batches. The fields are those of [`WriterOptions`].
-#[derive(Debug, Clone)]
-pub struct Batching {
-    pub linger: Duration,
-    pub batch_rows: usize,
-    pub buffer_batches: usize,
-    pub ordered: bool,
-    pub reopen: bool,
-}
 
 #[derive(Debug)]
 struct Encoder(RowFormat);
@@ -60,23 +47,16 @@ impl Writer {
         ledger: &Arc<Ledger>,
         producer: EndpointId,
         contract: &Contract,
-        batching: &Batching,
+        mut options: WriterOptions,
     ) -> Result<Self, Error> {
-        if batching.batch_rows == 0 || batching.buffer_batches == 0 {
+        if options.batch_rows == 0 || options.buffer_batches == 0 {
             let reason = "batch_rows and buffer_batches must be at least 1";
             return Err(Error::new(ErrorKind::InvalidArgument, reason));
         }
         let format = RowFormat::new(Arc::clone(&contract.schema)).map_err(batch_error)?;
         let encoder = Arc::new(Encoder(format));
         let max_batch_bytes = usize::try_from(contract.max_batch_bytes).unwrap_or(usize::MAX);
-        let options = WriterOptions {
-            linger: batching.linger - TIMER_SLACK.min(batching.linger / 2),
-            batch_rows: batching.batch_rows.min(contract.max_batch_rows as usize),
-            batch_bytes: max_batch_bytes.min(MAX_BATCH_BYTES),
-            buffer_batches: batching.buffer_batches,
-            ordered: batching.ordered,
-            reopen: batching.reopen,
-        };
+        options.linger -= TIMER_SLACK.min(options.linger / 2);
         let add = |engine: &mut Engine, now| {
             engine.add_writer(now, producer, ledger.id, options, encoder.clone())
         };
@@ -122,6 +102,10 @@ impl Writer {
         let ledger = &self.group.ledger;
         if let Some(cause) = cause {
             ledger.check_owns(&cause.ledger)?;
+            if !cause.is_taken {
+                let reason = "the cause is not a failure that was taken from a writer";
+                return Err(Error::new(ErrorKind::InvalidArgument, reason));
+            }
         }
         let row = Row {
             size: self.measure(row)?,

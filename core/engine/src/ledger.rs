@@ -1,14 +1,13 @@
 //! Accounts for a producer's batches on the host's behalf (P-7, B-14).
 //!
 //! A batch returns its credit as soon as its outcome arrives. The outcome goes to the batch's
-//! ticket, where any number of callers can read it. What becomes of a failure depends on the batch:
+//! ticket, where any number of callers can read it. A failure is reported in one of three ways:
 //!
-//! * On its own, it stays in the ledger until a flush has reported it or the host dismisses it.
-//! * In a group, it is the business of the host, which collects the group's outcomes.
+//! * Outside a group, it stays in the ledger until a flush reports it or the host dismisses it.
+//! * In a group, the host collects it with the group's other outcomes.
 //! * From a [writer](crate::writer), it is offered to the host first, and stays in the ledger
 //!   unless the host has handled it. Until the host settles it, the batch is *unfinished*.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -119,7 +118,7 @@ pub struct Ticket {
     pub(crate) ledger: LedgerId,
     member: Option<Member>,
     /// Whether a writer formed the batch.
-    pub(crate) is_written: bool,
+    pub(crate) from_writer: bool,
     identity: OnceLock<u64>,
     outcome: OnceLock<SubmissionOutcome>,
     failed_ipc: OnceLock<Bytes>,
@@ -136,7 +135,7 @@ impl Ticket {
         Self {
             ledger,
             member,
-            is_written: false,
+            from_writer: false,
             identity: OnceLock::new(),
             outcome: OnceLock::new(),
             failed_ipc: OnceLock::new(),
@@ -172,14 +171,18 @@ impl Ticket {
         let result = self.outcome()?.result;
         (result != SubmissionResult::Completed).then_some(result)
     }
+}
 
-    /// Orders failures by how little is known about their effects.
-    fn doubt(&self) -> u8 {
-        match self.failed_as() {
-            Some(SubmissionResult::OutcomeUnknown(_)) => 2,
-            Some(SubmissionResult::ProcessingFailed(_)) => 1,
-            _ => 0,
-        }
+/// Returns the first of the failures that leave the most doubt about their effects.
+fn least_certain<'a>(failures: impl Iterator<Item = &'a Arc<Ticket>>) -> Option<Arc<Ticket>> {
+    failures.min_by_key(|ticket| certainty(ticket)).cloned()
+}
+
+fn certainty(failure: &Ticket) -> u8 {
+    match failure.failed_as() {
+        Some(SubmissionResult::OutcomeUnknown(_)) => 0,
+        Some(SubmissionResult::ProcessingFailed(_)) => 1,
+        _ => 2,
     }
 }
 
@@ -198,17 +201,21 @@ pub struct Report {
 struct Failures {
     counts: Counts,
     listed: BTreeMap<u64, Arc<Ticket>>,
-    /// The latest of each kind, by `doubt`, to stand for those that are only counted.
+    /// The latest of each kind, by `certainty`, to stand for those that are only counted.
     latest: BTreeMap<u8, Arc<Ticket>>,
+    /// The least certain of the handled failures whose rows these may repeat.
+    cause: Option<Arc<Ticket>>,
 }
 
 impl Failures {
-    fn add(&mut self, identity: u64, ticket: &Arc<Ticket>, result: SubmissionResult) {
+    fn add(&mut self, identity: u64, batch: &Batch, result: SubmissionResult) {
+        let ticket = &batch.ticket;
+        self.cause = least_certain(self.cause.iter().chain(&batch.cause));
         self.counts.add(result, 1);
         if self.listed.len() < MAX_LISTED {
             self.listed.insert(identity, Arc::clone(ticket));
         }
-        self.latest.insert(ticket.doubt(), Arc::clone(ticket));
+        self.latest.insert(certainty(ticket), Arc::clone(ticket));
     }
 
     fn remove(&mut self, identity: u64, result: SubmissionResult) {
@@ -218,11 +225,12 @@ impl Failures {
         self.listed.remove(&identity);
     }
 
-    /// Returns one failure of each kind that is counted.
+    /// Returns one failure of each kind that is counted, and their cause.
     fn examples(&self) -> impl Iterator<Item = &Arc<Ticket>> {
         let is_counted = |result| self.counts.contains(result);
         let latest = self.latest.values();
-        latest.filter(move |ticket| ticket.failed_as().is_some_and(is_counted))
+        let counted = latest.filter(move |ticket| ticket.failed_as().is_some_and(is_counted));
+        counted.chain(&self.cause)
     }
 }
 
@@ -235,10 +243,10 @@ struct Batch {
     ipc: Bytes,
     /// The host accounts for a failure itself.
     dismissed: bool,
-    /// It has rows that the host wrote while it handled a failure.
-    is_retry: bool,
-    /// The batches that received rows while the host handled this one's failure.
-    retries: BTreeMap<u64, GroupId>,
+    /// The least certain of the failures whose handlers wrote rows into it, and of their causes.
+    cause: Option<Arc<Ticket>>,
+    /// The identity of the latest of those failures.
+    last_cause: u64,
 }
 
 #[derive(Debug, Default)]
@@ -275,10 +283,16 @@ struct Flush {
     last: u64,
     /// Its second round: the batches with rows that the host wrote while it handled a failure of
     /// the first. They are reported if they fail, even if the host handles that too.
-    retries: BTreeSet<u64>,
+    rewrites: BTreeSet<u64>,
     failures: BTreeMap<GroupId, Failures>,
     /// The ledger's last failure when the host read the flush. `failures` then has the later ones.
     read_at: Option<u64>,
+}
+
+impl Flush {
+    fn has_in_first_round(&self, identity: u64) -> bool {
+        identity <= self.last && !self.rewrites.contains(&identity)
+    }
 }
 
 /// The batches of one producer.
@@ -297,6 +311,8 @@ pub struct Ledger {
     failing: BTreeSet<GroupId>,
     /// The failed batches that the host has taken and not yet settled.
     taken: BTreeSet<u64>,
+    /// The writers that have added to a flush's second round since the last failure was settled.
+    pub(crate) rewriting: BTreeSet<GroupId>,
     flushes: BTreeMap<FlushId, Flush>,
     waiting: BTreeSet<(Awaited, CallId)>,
     awaited_by: BTreeMap<CallId, Awaited>,
@@ -335,8 +351,8 @@ impl Ledger {
             rows: ticket.member.map_or(0, |member| member.rows),
             ipc: Bytes::new(),
             dismissed: false,
-            is_retry: false,
-            retries: BTreeMap::new(),
+            cause: None,
+            last_cause: 0,
         };
         self.unfinished.insert(identity, batch);
         if let Some(group) = self.groups.get_mut(&ticket.group()) {
@@ -355,7 +371,7 @@ impl Ledger {
         let Some(batch) = batch.filter(|_| ticket.outcome().is_none()) else {
             return;
         };
-        let is_offered = ticket.is_written && result != SubmissionResult::Completed;
+        let is_offered = ticket.from_writer && result != SubmissionResult::Completed;
         if is_offered {
             ticket.failed_ipc.get_or_init(|| batch.ipc.clone());
         }
@@ -367,7 +383,7 @@ impl Ledger {
             if is_offered {
                 group.untaken.push_back(Arc::clone(ticket));
                 self.failing.insert(ticket.group());
-            } else if ticket.member.is_some() && !ticket.is_written {
+            } else if ticket.member.is_some() && !ticket.from_writer {
                 group.finished.push_back(ticket.tag());
             }
         }
@@ -385,7 +401,7 @@ impl Ledger {
         };
         let ticket = &batch.ticket;
         let id = ticket.group();
-        let is_collected = ticket.member.is_some() && !ticket.is_written;
+        let is_collected = ticket.member.is_some() && !ticket.from_writer;
         let failure = ticket.failed_as().filter(|_| !is_collected);
         let unhandled = failure.filter(|_| !batch.dismissed);
         self.taken.remove(&identity);
@@ -393,16 +409,16 @@ impl Ledger {
             group.unfinished.remove(&identity);
             if let Some(result) = unhandled {
                 self.last_failure = self.last_failure.saturating_add(1);
-                group.unreported.add(identity, ticket, result);
+                group.unreported.add(identity, &batch, result);
             }
-            let is_of_interest = unhandled.is_some() || batch.is_retry;
+            let is_of_interest = unhandled.is_some() || batch.cause.is_some();
             for scope in [None, Some(id)].into_iter().filter(|_| is_of_interest) {
                 for (flush_id, flush) in self.flushes.range_mut(FlushId::all(scope)) {
-                    let was_retry = flush.retries.remove(&identity);
-                    let reported = if was_retry { failure } else { unhandled };
+                    let was_rewrite = flush.rewrites.remove(&identity);
+                    let reported = if was_rewrite { failure } else { unhandled };
                     if let Some(result) = reported.filter(|_| group.reports_to(*flush_id)) {
                         let failures = flush.failures.entry(id).or_default();
-                        failures.add(identity, ticket, result);
+                        failures.add(identity, &batch, result);
                     }
                 }
             }
@@ -450,7 +466,7 @@ impl Ledger {
     pub fn next_pending(&self, after: u64) -> Option<Arc<Ticket>> {
         let later = (Excluded(after), Unbounded);
         let mut unfinished = self.unfinished.range(later).map(|(_, batch)| &batch.ticket);
-        let in_flight = unfinished.find(|ticket| !ticket.is_written);
+        let in_flight = unfinished.find(|ticket| !ticket.from_writer);
         let listed = &self.groups.get(&UNGROUPED)?.unreported.listed;
         let failed = listed.range(later).next().map(|(_, ticket)| ticket);
         let candidates = in_flight.into_iter().chain(failed);
@@ -477,7 +493,7 @@ impl Ledger {
             },
             Awaited::Flush(id) => {
                 let flush = self.flushes.get(&id);
-                !self.is_in_first_round(id) && flush.is_none_or(|flush| flush.retries.is_empty())
+                !self.is_in_first_round(id) && flush.is_none_or(|flush| flush.rewrites.is_empty())
             }
         };
         is_ready.then_some(Ok(()))
@@ -563,7 +579,7 @@ impl Ledger {
                 result: SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted),
                 message: "it was still in flight when the wait for it ended".to_owned(),
             };
-            let is_buffered = |batch: &&Batch| batch.ticket.is_written && batch.rows == 0;
+            let is_buffered = |batch: &&Batch| batch.ticket.from_writer && batch.rows == 0;
             if let Some(batch) = self.unfinished.get(&identity).filter(|b| !is_buffered(b)) {
                 self.resolve(cx, &Arc::clone(&batch.ticket), outcome);
             }
@@ -589,7 +605,7 @@ impl Ledger {
     /// Records a batch that a writer has begun.
     pub(crate) fn add_written(&mut self, id: LedgerId, member: Member) -> Arc<Ticket> {
         let ticket = Arc::new(Ticket {
-            is_written: true,
+            from_writer: true,
             ..Ticket::unsubmitted(id, Some(member))
         });
         self.add(&ticket);
@@ -640,7 +656,7 @@ impl Ledger {
     }
 
     /// Returns whether a writer's next row may have to wait for a failure, or result from one.
-    pub(crate) fn is_troubled(&self, group: GroupId) -> bool {
+    pub(crate) fn has_unsettled_failure(&self, group: GroupId) -> bool {
         !self.taken.is_empty() || self.failing.contains(&group)
     }
 
@@ -655,53 +671,48 @@ impl Ledger {
     }
 
     /// Returns whether a batch belongs to the first round of a flush.
-    pub(crate) fn answers_for(&self, id: FlushId, ticket: &Ticket) -> bool {
-        let flush = self.flushes.get(&id);
+    pub(crate) fn covers(&self, id: FlushId, ticket: &Ticket) -> bool {
+        let found = self.flushes.get(&id).zip(ticket.identity());
         id.scope.is_none_or(|group| group == ticket.group())
-            && flush.is_some_and(|flush| ticket.identity() <= Some(flush.last))
+            && found.is_some_and(|(flush, identity)| flush.has_in_first_round(identity))
     }
 
     /// Adds a batch to the second round of the flushes that wait for `cause`.
-    pub(crate) fn add_retry(&mut self, cause: &Ticket, retry: &Ticket) {
-        let Some((cause_id, retry_id)) = cause.identity().zip(retry.identity()) else {
+    pub(crate) fn add_rewrite(&mut self, cause: &Arc<Ticket>, rewrite: &Ticket) {
+        let [cause_id, identity] = [cause, rewrite].map(|ticket| ticket.identity().unwrap_or(0));
+        // A log handler can write after the failure was settled.
+        let Some(earlier) = self
+            .unfinished
+            .get(&cause_id)
+            .map(|batch| batch.cause.clone())
+        else {
             return;
         };
-        let handled = self.unfinished.get_mut(&cause_id);
-        let handled = handled.filter(|_| self.taken.contains(&cause_id));
-        if handled.is_none_or(|batch| batch.retries.insert(retry_id, retry.group()).is_some()) {
+        let batch = self.unfinished.get_mut(&identity);
+        let Some(batch) = batch.filter(|batch| batch.last_cause != cause_id) else {
             return;
-        }
-        if let Some(batch) = self.unfinished.get_mut(&retry_id) {
-            batch.is_retry = true;
-        }
-        let own = (cause.group() == retry.group()).then_some(Some(retry.group()));
+        };
+        batch.last_cause = cause_id;
+        batch.cause = least_certain(batch.cause.iter().chain([cause]).chain(&earlier));
+        let own = (cause.group() == rewrite.group()).then_some(Some(rewrite.group()));
         for scope in [None].into_iter().chain(own) {
             for (_, flush) in self.flushes.range_mut(FlushId::all(scope)) {
-                if cause_id <= flush.last {
-                    flush.retries.insert(retry_id);
+                if flush.has_in_first_round(cause_id) {
+                    flush.rewrites.insert(identity);
+                    self.rewriting.insert(rewrite.group());
                 }
             }
         }
     }
 
-    /// Finishes a taken failure, once. Returns the writers whose rows a flush may now wait for.
-    pub(crate) fn settle(
-        &mut self,
-        cx: &mut Context,
-        ticket: &Ticket,
-        handled: bool,
-    ) -> Vec<GroupId> {
-        let identity = ticket.identity().filter(|id| self.taken.contains(id));
-        let Some((identity, batch)) =
-            identity.and_then(|id| Some((id, self.unfinished.get_mut(&id)?)))
-        else {
-            return Vec::new();
-        };
-        batch.dismissed |= handled;
-        let writers = batch.retries.values().copied();
-        let writers = writers.filter(|_| !self.flushes.is_empty()).collect();
-        self.finish(cx, identity);
-        writers
+    /// Finishes a taken failure, once.
+    pub(crate) fn settle(&mut self, cx: &mut Context, ticket: &Ticket, handled: bool) {
+        if let Some(identity) = ticket.identity().filter(|id| self.taken.contains(id)) {
+            if handled {
+                self.dismiss(ticket);
+            }
+            self.finish(cx, identity);
+        }
     }
 
     // ---- flushes
@@ -721,7 +732,7 @@ impl Ledger {
         });
         let flush = Flush {
             last: self.last_identity,
-            retries: BTreeSet::new(),
+            rewrites: BTreeSet::new(),
             failures: failures.collect(),
             read_at: None,
         };
@@ -744,8 +755,7 @@ impl Ledger {
         }
         report.listed.sort_by_key(|ticket| ticket.identity());
         let examples = groups.values().flat_map(Failures::examples);
-        let candidates = report.listed.iter().chain(examples);
-        report.least_certain = (candidates.min_by_key(|ticket| Reverse(ticket.doubt()))).cloned();
+        report.least_certain = least_certain(report.listed.iter().chain(examples));
         report
     }
 

@@ -106,8 +106,8 @@ impl Writer {
         }
     }
 
-    /// Keeps later batches within the limits of a reopened producer.
-    pub(crate) fn obey(&mut self, contract: &Contract) {
+    /// Keeps later batches within the producer's limits, which reopening can change.
+    pub(crate) fn clamp_to(&mut self, contract: &Contract) {
         let options = &mut self.options;
         options.batch_rows = options.batch_rows.min(contract.max_batch_rows as usize);
         options.batch_bytes = options.batch_bytes.min(contract.batch_limit());
@@ -137,18 +137,13 @@ impl Writer {
         true
     }
 
-    /// Queues a write for `finish_writes`. A handler must not wait for room that its own return
-    /// would make, so its row comes first.
+    /// Queues a write for `finish_writes`. A handler's row comes first: it must not wait for room
+    /// that only the return of a handler would make.
     pub(crate) fn write(&mut self, call: CallId, row: Row) {
-        match self.is_from_handler(&row) {
+        match row.cause.is_some() {
             true => self.writes.push_front((call, row)),
             false => self.writes.push_back((call, row)),
         }
-    }
-
-    fn is_from_handler(&self, row: &Row) -> bool {
-        let cause = row.cause.as_ref();
-        cause.is_some_and(|cause| cause.group() == self.id.group)
     }
 
     /// Completes the writes that no longer need to wait, and returns whether others remain.
@@ -173,16 +168,16 @@ impl Writer {
         if let Some(refusal) = ledger.refusal(self.id.group) {
             return Err(refusal.clone());
         }
-        let cause = row.cause.as_deref();
+        let cause = row.cause.as_ref();
         if let Some(flush) = self.closing {
-            if !cause.is_some_and(|cause| ledger.answers_for(flush, cause)) {
+            if !cause.is_some_and(|cause| ledger.covers(flush, cause)) {
                 return Err(writer_closed());
             }
         }
         if !self.push(&row.data, row.size, self.options.batch_rows) {
             self.open_until = None;
             let backlog = self.unsent.len().max(ledger.untaken(self.id.group));
-            if backlog >= self.options.buffer_batches && !self.is_from_handler(row) {
+            if backlog >= self.options.buffer_batches && cause.is_none() {
                 return Ok(None);
             }
             self.start_batch(now, ledger, row);
@@ -192,7 +187,7 @@ impl Writer {
                 self.open_until = None;
             }
             if let Some(cause) = cause {
-                ledger.add_retry(cause, &batch.ticket);
+                ledger.add_rewrite(cause, &batch.ticket);
             }
             Arc::clone(&batch.ticket)
         }))
@@ -225,7 +220,7 @@ impl Writer {
 
     /// Ends the linger time. The open batch still accepts rows until it is sent, so callers that
     /// each write and flush share batches.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn end_linger(&mut self) {
         self.open_until = self.open_until.and(Some(Instant::ORIGIN));
     }
 

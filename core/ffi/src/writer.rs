@@ -3,9 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nervix_client::{Batching, Cancel, Group, Ledger, Producer, Submission, Writer};
+use nervix_client::{Cancel, Group, Ledger, Producer, Submission, Writer};
+use nervix_engine::WriterOptions;
 
 use crate::arguments::{export, export_free, MaybeOut, Out};
+
+/// A batch is full at this size, unless the producer's limit is lower.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 export! {
     fn nxx_producer_writer(
@@ -18,14 +22,15 @@ export! {
         reopen: bool,
         out: Out<*mut Writer>,
     ) -> FfiResult {
-        let batching = Batching {
+        let options = WriterOptions {
             linger: Duration::from_nanos(linger_nanos),
             batch_rows,
+            batch_bytes: MAX_BATCH_BYTES,
             buffer_batches,
             ordered,
             reopen,
         };
-        out.put_boxed(producer.writer(ledger, &batching)?)
+        out.put_boxed(producer.writer(ledger, options)?)
     }
 
     fn nxx_writer_group(writer: &Writer, id: Out<u64>, out: Out<*mut Arc<Group>>) -> FfiResult {

@@ -740,3 +740,9 @@ def test_exit_reports_what_it_cannot_confirm(node, api):
     result = run_python(program("features/writer/exit_with_rows"), node.uri, api, "gated")
     assert result.stdout.splitlines() == ["OUTCOME_UNKNOWN [1]", "refused 2", "refused 3"]
     assert "still open at exit with unfinished rows" in result.stderr
+
+
+def test_exit_refuses_rows_that_a_callback_moves_to_another_writer(node):
+    result = run_python(program("features/writer/exit_with_spare_writer"), node.uri)
+    assert "ClosedError" in result.stderr
+    assert "still open at exit with unfinished rows" in result.stderr

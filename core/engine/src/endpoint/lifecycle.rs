@@ -561,7 +561,7 @@ impl Endpoints {
 
     /// Marks the endpoint closed and completes its close calls.
     pub(super) fn on_released(&mut self, cx: &mut Context, id: EndpointId) {
-        self.notify_writers(id);
+        self.writers.on_producer_ended(id);
         if let Some(endpoint) = self.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::Closed;
             for call in std::mem::take(&mut endpoint.close_calls) {
@@ -580,7 +580,7 @@ impl Endpoints {
         message: &str,
     ) {
         self.end_reopening(cx, id, &Err(error.clone()));
-        self.notify_writers(id);
+        self.writers.on_producer_ended(id);
         let mut calls = Vec::new();
         let mut resolved = Vec::new();
         match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {

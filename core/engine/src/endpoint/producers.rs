@@ -378,7 +378,7 @@ impl Endpoints {
                 self.ledgers.resolve(cx, &ticket, outcome);
                 // An ordered writer can send its next batch now.
                 let (ledger, group) = (ticket.ledger, ticket.group());
-                self.writers.change(WriterId { ledger, group });
+                self.writers.get_for_update(WriterId { ledger, group });
             }
         }
     }
@@ -386,7 +386,7 @@ impl Endpoints {
     /// Closes a group. Its unsent batches are withdrawn, so that only sent ones are unknown.
     pub(crate) fn close_group(&mut self, cx: &mut Context, ledger: LedgerId, group: GroupId) {
         let writer = WriterId { ledger, group };
-        let is_writer = self.writers.change(writer).is_some();
+        let is_writer = self.writers.get_for_update(writer).is_some();
         let is_member = |ticket: &Arc<Ticket>| ticket.ledger == ledger && ticket.group() == group;
         let mut withdrawn = Vec::new();
         for endpoint in self.by_id.values_mut() {
@@ -428,7 +428,7 @@ impl Endpoints {
         }
     }
 
-    /// Gives credit to the head of the queue, which nobody passes (P-4). Returns whether it did.
+    /// Gives credit to the head of the queue, if there is enough (P-4). Returns whether it did.
     fn admit(&mut self, cx: &mut Context, id: EndpointId) -> bool {
         let Some(Endpoint {
             attach_state: AttachState::Attached(attachment),
@@ -439,12 +439,13 @@ impl Endpoints {
         else {
             return false;
         };
-        // A suspension keeps a writer's batch back, not credit, so the writer holds nobody up.
+        // A suspension keeps a writer's batch back, not credit, so submits pass the writer.
         let is_open = producer.admission == ProducerAdmission::Open;
         let mut waiters = producer.waiters.iter();
         let head = waiters.find(|(_, (waiter, _))| is_open || matches!(waiter, Waiter::Submit(_)));
         let (place, submit) = match head {
             Some((_, &(Waiter::Writer(writer), _))) => {
+                // If submits passed it at a full window, they could keep the window full for ever.
                 return !cx.is_window_full(attachment.conn) && self.admit_written(cx, writer);
             }
             Some((place, (Waiter::Submit(submit), _)))

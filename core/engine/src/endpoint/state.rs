@@ -216,7 +216,6 @@ pub(super) struct Producer {
     /// while the producer awaits its restoration: backpressure has no time limit.
     pub(super) waiters: BTreeMap<u64, (Waiter, Instant)>,
     last_place: u64,
-    pub(super) writers: BTreeSet<WriterId>,
     pub(super) rejoins: BTreeSet<(u64, CallId)>,
 }
 
@@ -288,7 +287,6 @@ impl Producer {
             warned: false,
             waiters: BTreeMap::new(),
             last_place: 0,
-            writers: BTreeSet::new(),
             rejoins: BTreeSet::new(),
         }
     }
@@ -404,8 +402,8 @@ impl Producer {
         if let Some(place) = place {
             self.waiters.remove(&place);
             let cause = if attached {
-                ", because batches in flight hold all the credit. Check that a consumer \
-                 acknowledges the rows, or increase credit_batches or credit_bytes"
+                ", because earlier batches hold all the credit or wait to be sent. Check that a \
+                 consumer acknowledges the rows, or increase credit_batches or credit_bytes"
             } else {
                 ""
             };

@@ -40,10 +40,17 @@ struct Entry {
 
 impl Writers {
     /// Returns a writer for a change, after which it is updated.
-    pub(super) fn change(&mut self, id: WriterId) -> Option<&mut Writer> {
+    pub(super) fn get_for_update(&mut self, id: WriterId) -> Option<&mut Writer> {
         let entry = self.by_id.get_mut(&id)?;
         self.changed.insert(id);
         Some(&mut entry.writer)
+    }
+
+    /// Marks the writers of a producer that has ended for an update.
+    pub(super) fn on_producer_ended(&mut self, producer: EndpointId) {
+        let writers = self.by_id.iter();
+        let own = writers.filter(|(_, entry)| entry.producer == producer);
+        self.changed.extend(own.map(|(id, _)| *id));
     }
 
     pub(crate) fn rows_written(&self, id: WriterId) -> Option<u64> {
@@ -80,45 +87,49 @@ impl Endpoints {
     ) -> Result<WriterId, Error> {
         let group = self.ledgers.get(ledger)?.open_group();
         let id = WriterId { ledger, group };
+        let mut writer = Writer::new(id, options, encoder);
+        if let Some(endpoint) = self.by_id.get(&producer) {
+            writer.clamp_to(&endpoint.contract);
+        }
         let entry = Entry {
-            writer: Writer::new(id, options, encoder),
+            writer,
             producer,
             place: None,
             timer: None,
         };
         self.writers.by_id.insert(id, entry);
         self.writers.changed.insert(id);
-        if let Some(producer) = self.producer(producer) {
-            producer.writers.insert(id);
-        }
         Ok(id)
     }
 
     pub(crate) fn append_row(&mut self, id: WriterId, batch: u64, row: &[u8], size: usize) -> bool {
         self.writer(id).is_some_and(|(entry, ledger)| {
-            !ledger.is_troubled(id.group) && entry.writer.append(batch, row, size)
+            !ledger.has_unsettled_failure(id.group) && entry.writer.append(batch, row, size)
         })
     }
 
     pub(crate) fn write(&mut self, cx: &mut Context, call: CallId, id: WriterId, row: Row) {
-        match self.writers.change(id) {
+        match self.writers.get_for_update(id) {
             Some(writer) => writer.write(call, row),
             None => cx.finish(call, Err(writer_closed())),
         }
     }
 
     pub(crate) fn take_failure(&mut self, id: WriterId) -> Option<Arc<Ticket>> {
-        self.writers.change(id)?; // There may be room for a waiting row now.
+        self.writers.get_for_update(id)?; // There may be room for a waiting row now.
         self.ledgers.get(id.ledger).ok()?.take_failure(id.group)
     }
 
     pub(crate) fn settle_failure(&mut self, cx: &mut Context, ticket: &Ticket, handled: bool) {
         let ledger = ticket.ledger;
-        let settled = self.ledgers.get(ledger);
-        let retrying = settled.map(|ledger| ledger.settle(cx, ticket, handled));
-        for group in retrying.unwrap_or_default() {
-            if let Some(writer) = self.writers.change(WriterId { ledger, group }) {
-                writer.hurry();
+        let Ok(account) = self.ledgers.get(ledger) else {
+            return;
+        };
+        account.settle(cx, ticket, handled);
+        // Not earlier, so that the handler's rows share a batch.
+        for group in std::mem::take(&mut account.rewriting) {
+            if let Some(writer) = self.writers.get_for_update(WriterId { ledger, group }) {
+                writer.end_linger();
             }
         }
     }
@@ -132,8 +143,8 @@ impl Endpoints {
         let ledger = self.ledgers.get(id)?;
         let flush = ledger.begin_flush(scope);
         for group in ledger.groups_in(scope) {
-            if let Some(writer) = self.writers.change(WriterId { ledger: id, group }) {
-                writer.hurry();
+            if let Some(writer) = self.writers.get_for_update(WriterId { ledger: id, group }) {
+                writer.end_linger();
                 if closes {
                     writer.close(flush);
                 }
@@ -144,14 +155,10 @@ impl Endpoints {
 
     /// Gives up a writer's rows and forgets it. Does nothing for another group.
     pub(crate) fn remove_writer(&mut self, cx: &mut Context, id: WriterId) {
-        let Some(producer) = self.writers.by_id.get(&id).map(|entry| entry.producer) else {
-            return;
-        };
-        self.close_group(cx, id.ledger, id.group);
-        self.update_writer(cx, id);
-        self.writers.by_id.remove(&id);
-        if let Some(producer) = self.producer(producer) {
-            producer.writers.remove(&id);
+        if self.writers.by_id.contains_key(&id) {
+            self.close_group(cx, id.ledger, id.group);
+            self.update_writer(cx, id);
+            self.writers.by_id.remove(&id);
         }
     }
 
@@ -159,12 +166,6 @@ impl Endpoints {
 
     fn writer(&mut self, id: WriterId) -> Option<(&mut Entry, &mut Ledger)> {
         (self.writers.by_id.get_mut(&id)).zip(self.ledgers.get(id.ledger).ok())
-    }
-
-    /// Updates the writers of a producer that has ended.
-    pub(super) fn notify_writers(&mut self, producer: EndpointId) {
-        let writers = self.producer(producer).map(|other| other.writers.clone());
-        self.writers.changed.extend(writers.unwrap_or_default());
     }
 
     /// Fails the batches that are ready to be sent, or else all that are buffered.
@@ -190,7 +191,7 @@ impl Endpoints {
     /// Fails the batches of a writer that has waited too long for its producer to be restored.
     pub(super) fn expire_writer(&mut self, cx: &mut Context, id: WriterId, reason: &str) {
         self.fail_buffered(cx, id, true, reason);
-        self.rejoin_queue(cx, id);
+        self.requeue(cx, id);
     }
 
     /// Gives credit to the next batch of the writer at the head of the queue, if there is enough.
@@ -210,7 +211,7 @@ impl Endpoints {
             debug_assert!(false, "a writer was freed without leaving the queue");
             return false;
         };
-        writer.obey(contract);
+        writer.clamp_to(contract);
         let size = writer.ready(cx.now);
         debug_assert!(size.is_some(), "only a ready writer has a place");
         let bytes = size.unwrap_or(0).min(contract.batch_limit());
@@ -231,12 +232,12 @@ impl Endpoints {
             }
             None => {}
         }
-        self.rejoin_queue(cx, id);
+        self.requeue(cx, id);
         true
     }
 
     /// Gives up a writer's place. If another batch is ready, it takes the last one.
-    fn rejoin_queue(&mut self, cx: &mut Context, id: WriterId) {
+    fn requeue(&mut self, cx: &mut Context, id: WriterId) {
         self.set_queued(cx, id, false);
         self.update_writer(cx, id);
     }

@@ -478,6 +478,42 @@ fn closing_writer_accepts_only_one_round_of_retries() {
 }
 
 #[test]
+fn batch_that_receives_a_retry_belongs_to_the_second_round() {
+    let mut setup = Setup::new(options());
+    setup.write("a");
+    setup.harness.advance(LINGER);
+    let request = setup.sends("a");
+    setup.set_admission(ProducerAdmission::Suspended);
+    setup.write("b");
+    let flush = setup.begin_flush(None, true);
+    setup.fail_and_rewrite(request, "a");
+    setup.set_admission(ProducerAdmission::Open);
+    let request = setup.sends("ba");
+    let call = setup.fail_and_rewrite(request, "c");
+    setup.harness.fails(call, ErrorKind::Closed);
+    assert_eq!(setup.reported(flush), ["ba"]);
+}
+
+#[test]
+fn refused_retry_is_as_uncertain_as_the_first_attempt() {
+    let mut setup = Setup::single_rows();
+    let first = setup.write("a");
+    let request = setup.sends("a");
+    setup.fail_and_rewrite(request, "b");
+    let (flush, _) = setup.flush();
+    for (row, next) in [("b", "c"), ("c", "d")] {
+        let request = setup.sends(row);
+        setup.reply(request, batch_refused(SubmissionRefusal::Draining));
+        let failure = setup.enter(Engine::take_failure).unwrap();
+        setup.start_rewrite(&failure, next);
+        setup.enter(|engine, now, _| engine.settle_failure(now, &failure, true));
+    }
+    let report = setup.ledger().read_flush(flush);
+    assert_eq!(report.count, 1);
+    assert_eq!(report.least_certain.unwrap().outcome(), first.outcome());
+}
+
+#[test]
 fn freed_writer_leaves_its_failures_to_a_waiting_flush() {
     let mut setup = Setup::single_rows();
     for row in ["a", "b", "c", "d"] {
@@ -641,11 +677,15 @@ fn handlers_write_overtakes_those_that_wait() {
     let mut setup = Setup::single_rows();
     setup.fail("a");
     let failure = setup.enter(Engine::take_failure).unwrap();
+    setup.add_writer(WriterOptions {
+        batch_rows: 1,
+        ..options()
+    });
     setup.fail("b");
     setup.fail("c");
     let waiting = setup.start_write("x");
     let call = setup.start_rewrite(&failure, "d");
-    assert_eq!(setup.receipt(call).tag(), 4);
+    assert_eq!(setup.receipt(call).tag(), 3);
     setup.sends("d");
     assert!(setup.harness.is_waiting(waiting));
 }
