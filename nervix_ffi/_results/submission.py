@@ -181,7 +181,7 @@ class WriterStats(RowCounts):
 
 @dataclass(frozen=True)
 class FailedRows:
-    """The rows of a writer's batch that was not completed (guide: "Single events").
+    """The rows of a writer's batch that was not completed (guide: "Writers").
 
     >>> failures: list[nervix_ffi.FailedRows] = []
     >>> with session.open_producer("till") as producer:

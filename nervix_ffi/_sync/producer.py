@@ -150,7 +150,7 @@ class Producer(Endpoint):
         cast: bool = False,
         on_failure: Callable[[FailedRows], object] | None = None,
     ) -> Writer:
-        """Create a writer, which collects single rows into batches (guide: "Single events").
+        """Create a writer, which collects single rows into batches (guide: "Writers").
 
         Args:
             linger: The longest time, in seconds, that a row waits for its batch to fill.

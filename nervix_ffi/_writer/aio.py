@@ -51,7 +51,7 @@ class Writer(Uncopyable):
     1
 
     The end of the block closes the writer. If the block raises, the writer flushes for up to two
-    seconds and reports the remaining rows. Tasks can share it. See the guide "Single events".
+    seconds and reports the remaining rows. Tasks can share it. See the guide "Writers".
 
     Attributes:
         producer: The producer that sends the batches.
