@@ -2,9 +2,12 @@
 
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, tzinfo
-from typing import Any, Literal, final
+from typing import Any, Literal, TypeAlias, final
 
 from nervix_ffi._ffi import CData
+
+#: A function, and an empty dict for its results.
+_Memo: TypeAlias = tuple[Callable[[Any], object], dict[Any, Any]]
 
 @final
 class Owner:
@@ -41,10 +44,10 @@ def new_row_iterator(address: int, pointer: CData, decode: object, /) -> Iterato
 
 def new_packer(
     fields: tuple[tuple[str | None, bool, bytes], ...],
-    positions: dict[str, int],
-    find_position: Callable[[str], int],
-    helpers: tuple[object, object, object, object],
-    times: tuple[type, type, datetime, timedelta],
+    positions: _Memo,
+    layouts: _Memo,
+    readers: _Memo,
+    helpers: tuple[object, object, type, type, datetime, timedelta],
     writer_address: int,
     writer: CData | None,
     /,
@@ -56,10 +59,10 @@ def new_packer(
 
     Args:
         fields: The usual key of each field, whether it is nullable, and its ``packer_level``s.
-        positions: The position of the field for each key seen so far. It must only grow.
-        find_position: Returns the position for any other key, or -1.
-        helpers: ``find_layout``, ``find_reader``, ``as_dict`` and ``encode_row``.
-        times: Timestamp, Duration, the epoch and an empty ``timedelta``.
+        positions: From a key to the position of its field, or -1.
+        layouts: From the class of a row to the result of ``_plan_model``.
+        readers: From the class of a value to the result of ``find_reader``.
+        helpers: ``as_dict``, ``encode_row``, Timestamp, Duration, the epoch and ``timedelta()``.
         writer_address: The native writer that ``append`` writes to.
         writer: Keeps it alive.
     """

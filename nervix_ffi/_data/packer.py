@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import struct
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 #: An immutable copy of a row: packed, or in the ``rows`` format if it needs the conversion table.
 RowCopy: TypeAlias = bytes | str
 
-_HELPERS = (find_layout, find_reader, as_dict, encode_row)
-_TIMES = (Timestamp, Duration, datetime(1970, 1, 1, tzinfo=timezone.utc), timedelta())
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_HELPERS = (as_dict, encode_row, Timestamp, Duration, _EPOCH, timedelta())
 _TOO_LARGE = "the data is too large for one batch; send it in parts"
 
 
@@ -64,11 +64,15 @@ class RowPacker:
             )
             for field in schema.fields
         )
-        positions: dict[str, int] = {}
-        find_position = partial(_find_position, schema.names, rename, positions)
-        address = 0 if writer is None else address_of(writer)
+        find_position = partial(_find_position, schema.names, rename)
         self.pack, self.append = new_packer(
-            fields, positions, find_position, _HELPERS, _TIMES, address, writer
+            fields,
+            (find_position, {}),
+            (partial(_plan_model, find_position), {}),
+            (find_reader, {}),
+            _HELPERS,
+            0 if writer is None else address_of(writer),
+            writer,
         )
 
     def pack_all(self, data: object) -> list[RowCopy]:
@@ -145,15 +149,26 @@ def _describe(level: Level, options: CoreOptions) -> bytes:
     return struct.pack("II", ord(kind.code), size)
 
 
-def _find_position(
-    names: tuple[str, ...], rename: dict[str, str], positions: dict[str, int], key: str
-) -> int:
+def _plan_model(
+    find_position: Callable[[str], int], model: Any
+) -> tuple[tuple[str, ...], bytes, bool] | None:
+    """Add the position of each attribute to a model's layout, if each has a field of its own."""
+    if (layout := find_layout(model)) is None:
+        return None
+    names, may_have_extra = layout
+    positions = [find_position(name) for name in names]
+    if -1 in positions or len(set(positions)) < len(names):
+        return None
+    return names, struct.pack(f"{len(names)}I", *positions), may_have_extra
+
+
+def _find_position(names: tuple[str, ...], rename: dict[str, str], key: str) -> int:
     """Match a key that is a field's name, in any case. The conversion table matches the others."""
     name = rename.get(key, key)
     # A name that ends in a hash stands for one spelling of a key, and takes precedence.
     if name not in names and not any(re.search("(?i)_[0-9a-f]{8}$", field) for field in names):
         name = next((field for field in names if _is_same_ascii(field, name)), name)
-    return positions.setdefault(key, names.index(name)) if name in names else -1
+    return names.index(name) if name in names else -1
 
 
 def _is_same_ascii(first: str, second: str) -> bool:

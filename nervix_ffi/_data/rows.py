@@ -91,10 +91,9 @@ def find_reader(kind: Any) -> Callable[[Any], Any] | None:
     return attrgetter("_value_") if is_ordinary_enum else _unwrap
 
 
-def encode_row(values: Any, keys: tuple[str, ...] | None = None) -> str:
-    """Encode a dict, or values with their keys."""
-    items = values.copy().items() if keys is None else zip(keys, values)
-    return _encode_json({str(plain(key)): _tag(value) for key, value in items})
+def encode_row(row: dict[Any, Any]) -> str:
+    """Return a row as one line. Surrogates stay as they are."""
+    return _encode_json({str(plain(key)): _tag(value) for key, value in row.copy().items()})
 
 
 def _tag(value: Any, depth: int = 0) -> object:

@@ -22,7 +22,7 @@ static struct {
 
 /* Objects that live as long as the process. */
 static struct {
-  PyObject *days, *seconds, *microseconds, *integer, *half_bits, *extra, *out_suffix;
+  PyObject *integer, *half_bits, *extra, *out_suffix;
 } names;
 static PyObject *ffi_new, *ffi_gc, *memory_type, *rows_type;
 
@@ -65,10 +65,7 @@ static PyModuleDef capi_module = {
 
 PyMODINIT_FUNC PyInit__capi(void) {
   PyObject *owner_type;
-  int ready = (names.days = PyUnicode_InternFromString("days")) &&
-              (names.seconds = PyUnicode_InternFromString("seconds")) &&
-              (names.microseconds = PyUnicode_InternFromString("microseconds")) &&
-              (names.integer = PyUnicode_InternFromString("int")) &&
+  int ready = (names.integer = PyUnicode_InternFromString("int")) &&
               (names.half_bits = PyLong_FromLong(64)) &&
               (names.extra = PyUnicode_InternFromString("__pydantic_extra__")) &&
               (names.out_suffix = PyUnicode_FromString(" **")) &&

@@ -1,7 +1,7 @@
 /* Packs a row in the form that "Writers" in nervix_client_ext.h describes; see _data/packer.py.
  * It accepts only values that need no conversion, and hands any other row back to Python. */
 
-enum { PACKER_STACK_BYTES = 512, PACKER_STACK_CELLS = 32 };
+enum { PACKER_STACK_BYTES = 512, PACKER_STACK_CELLS = 32, PACKER_MEMO_ITEMS = 1024 };
 
 /* A growing buffer. Each call has its own, because reading a value can run any Python code. */
 typedef struct {
@@ -22,11 +22,17 @@ typedef struct {
   int nullable;
 } packer_field;
 
+/* A function of one argument, and a dict of its results. */
+typedef struct {
+  PyObject *function, *results;
+} packer_memo;
+
 /* The arguments of new_packer, which _capi.pyi explains. It borrows from them. */
 typedef struct {
   const nxx_writer *writer;
-  PyObject *positions, *find_position, *find_layout, *find_reader, *as_dict, *encode;
-  PyObject *timestamp_type, *duration_type, *epoch, *zero_span;
+  packer_memo positions, layouts, readers;
+  PyObject *as_dict, *encode, *timestamp_type, *duration_type, *epoch, *zero_span;
+  Py_ssize_t days, seconds, microseconds; /* Offsets in a timedelta. */
   Py_ssize_t field_count;
   packer_field fields[];
 } packer_plan;
@@ -39,6 +45,22 @@ typedef struct {
 static int packer_decline(PyObject *expected) {
   if (PyErr_ExceptionMatches(expected)) PyErr_Clear();
   return 0;
+}
+
+static PyObject *packer_recall(const packer_memo *memo, PyObject *key) {
+  PyObject *result;
+#ifdef Py_GIL_DISABLED
+  PyDict_GetItemRef(memo->results, key, &result);
+#else
+  result = Py_XNewRef(PyDict_GetItemWithError(memo->results, key));
+#endif
+  if (result != NULL || PyErr_Occurred()) return result;
+  Py_INCREF(key); /* The function lets other threads run. */
+  if (PyDict_Size(memo->results) >= PACKER_MEMO_ITEMS) PyDict_Clear(memo->results);
+  result = PyObject_CallFunctionObjArgs(memo->function, key, NULL);
+  if (result != NULL && PyDict_SetItem(memo->results, key, result) < 0) Py_CLEAR(result);
+  Py_DECREF(key);
+  return result;
 }
 
 static int packer_grow(packer_buffer *out, size_t length) {
@@ -70,7 +92,7 @@ static inline int packer_count(packer_buffer *out, Py_ssize_t count) {
   return (uint64_t)count <= UINT32_MAX && packer_bits(out, (uint64_t)count, 4);
 }
 
-static int packer_bytes(packer_buffer *out, const char *bytes, Py_ssize_t size) {
+static inline int packer_bytes(packer_buffer *out, const char *bytes, Py_ssize_t size) {
   return packer_count(out, size) && packer_put(out, bytes, (size_t)size);
 }
 
@@ -93,29 +115,31 @@ static int packer_float(packer_buffer *out, PyObject *cell, size_t width) {
   return packer_put(out, &narrow, sizeof narrow);
 }
 
-static int packer_span_part(PyObject *span, PyObject *name, int64_t *value) {
-  PyObject *part = PyObject_GetAttr(span, name);
-  if (part == NULL) return 0;
-  *value = PyLong_AsLong(part); /* An exact timedelta has small integers. */
-  Py_DECREF(part);
-  return 1;
+/* Returns where a class keeps an int member, or 0. The stable ABI lacks datetime's C API. */
+static Py_ssize_t packer_member_offset(PyTypeObject *type, const char *name) {
+  const PyMemberDef *member = (const PyMemberDef *)PyType_GetSlot(type, Py_tp_members);
+  for (; member != NULL && member->name != NULL; member++)
+    if (member->type == T_INT && strcmp(member->name, name) == 0) return member->offset;
+  return 0;
 }
 
 /* Packs the integer subclass `exact`, or a value of the same type as `zero` as its distance. */
 static int packer_time(packer_buffer *out, PyObject *cell, const packer_level *level,
-                       PyObject *exact, PyObject *zero) {
+                       PyObject *exact, PyObject *zero, const packer_plan *plan) {
   if ((PyObject *)Py_TYPE(cell) == exact || (level->size && PyLong_CheckExact(cell)))
     return packer_integer(out, cell, 1, 8);
-  if (Py_TYPE(cell) != Py_TYPE(zero)) return 0;
+  if (Py_TYPE(cell) != Py_TYPE(zero) || !plan->days || !plan->seconds || !plan->microseconds)
+    return 0;
   PyObject *span = PyNumber_Subtract(cell, zero);
   if (span == NULL) return packer_decline(PyExc_TypeError); /* It has no zone. */
-  int64_t days, seconds, microseconds;
-  int read = packer_span_part(span, names.days, &days) &&
-             packer_span_part(span, names.seconds, &seconds) &&
-             packer_span_part(span, names.microseconds, &microseconds);
+  int is_exact = Py_TYPE(span) == Py_TYPE(plan->zero_span);
+  int64_t days = is_exact ? *(int *)(void *)((char *)span + plan->days) : 0;
+  int64_t seconds = is_exact ? *(int *)(void *)((char *)span + plan->seconds) : 0;
+  int64_t microseconds = is_exact ? *(int *)(void *)((char *)span + plan->microseconds) : 0;
   Py_DECREF(span);
-  if (!read || days < -106750 || days > 106750) return 0; /* 64 bits hold 106,751 days. */
-  return packer_bits(out, (uint64_t)(((days * 86400 + seconds) * 1000000 + microseconds) * 1000), 8);
+  if (!is_exact || days < -106750 || days > 106750) return 0; /* 64 bits hold 106,751 days. */
+  int64_t nanoseconds = ((days * 86400 + seconds) * 1000000 + microseconds) * 1000;
+  return packer_put(out, &nanoseconds, sizeof nanoseconds);
 }
 
 static int packer_uuid(packer_buffer *out, PyObject *cell) {
@@ -130,16 +154,19 @@ static int packer_uuid(packer_buffer *out, PyObject *cell) {
   Py_XDECREF(number);
   Py_XDECREF(high);
   if (!read || PyErr_Occurred()) return packer_decline(PyExc_OverflowError);
-  char text[36], *next = text;
-  for (int digit = 0; digit < 32; digit++) {
-    if (digit == 8 || digit == 12 || digit == 16 || digit == 20) *next++ = '-';
-    *next++ = "0123456789abcdef"[halves[digit / 16] >> (60 - 4 * (digit % 16)) & 15];
+  static const uint8_t places[] = {0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34};
+  char text[36];
+  memset(text, '-', sizeof text);
+  for (int index = 0; index < 16; index++) {
+    uint8_t byte = (uint8_t)(halves[index / 8] >> (56 - 8 * (index % 8)));
+    text[places[index]] = "0123456789abcdef"[byte >> 4];
+    text[places[index] + 1] = "0123456789abcdef"[byte & 15];
   }
   return packer_bytes(out, text, sizeof text);
 }
 
-static int packer_cell(packer_buffer *out, PyObject *cell, const packer_level *level, int nullable,
-                       const packer_plan *plan);
+static inline int packer_cell(packer_buffer *out, PyObject *cell, const packer_level *level,
+                              int nullable, const packer_plan *plan);
 
 static int packer_list(packer_buffer *out, PyObject *cell, const packer_level *level,
                        const packer_plan *plan) {
@@ -177,9 +204,9 @@ static inline int packer_exact(packer_buffer *out, PyObject *cell, const packer_
       return PyBytes_CheckExact(cell) &&
              packer_bytes(out, PyBytes_AsString(cell), PyBytes_Size(cell));
     case 't':
-      return packer_time(out, cell, level, plan->timestamp_type, plan->epoch);
+      return packer_time(out, cell, level, plan->timestamp_type, plan->epoch, plan);
     case 'd':
-      return packer_time(out, cell, level, plan->duration_type, plan->zero_span);
+      return packer_time(out, cell, level, plan->duration_type, plan->zero_span, plan);
     case 'v':
     case 'a':
       return packer_list(out, cell, level, plan);
@@ -188,14 +215,10 @@ static inline int packer_exact(packer_buffer *out, PyObject *cell, const packer_
   }
 }
 
-/* Packs a value, or else the plain value that it stands for, such as that of an Enum member. */
-static int packer_cell(packer_buffer *out, PyObject *cell, const packer_level *level, int nullable,
-                       const packer_plan *plan) {
-  size_t start = out->length;
-  if (packer_exact(out, cell, level, nullable, plan)) return 1;
-  if (PyErr_Occurred()) return 0;
-  out->length = start;
-  PyObject *reader = PyObject_CallFunctionObjArgs(plan->find_reader, Py_TYPE(cell), NULL);
+/* Packs the plain value that a cell stands for, such as that of an Enum member. */
+static int packer_unwrap(packer_buffer *out, PyObject *cell, const packer_level *level,
+                         int nullable, const packer_plan *plan) {
+  PyObject *reader = packer_recall(&plan->readers, (PyObject *)Py_TYPE(cell));
   if (reader == NULL) return packer_decline(PyExc_TypeError); /* The class has no hash. */
   int packed;
   if (reader == Py_None) {
@@ -209,117 +232,115 @@ static int packer_cell(packer_buffer *out, PyObject *cell, const packer_level *l
   return packed;
 }
 
+static inline int packer_cell(packer_buffer *out, PyObject *cell, const packer_level *level,
+                              int nullable, const packer_plan *plan) {
+  size_t start = out->length;
+  if (packer_exact(out, cell, level, nullable, plan)) return 1;
+  out->length = start;
+  return !PyErr_Occurred() && packer_unwrap(out, cell, level, nullable, plan);
+}
+
+/* `cells` has a reference to each field's value, or NULL. They are all taken before any is read,
+ * because reading one may change the row. */
+static int packer_fields(packer_buffer *out, PyObject **cells, const packer_plan *plan) {
+  for (Py_ssize_t index = 0; index < plan->field_count; index++) {
+    const packer_field *field = &plan->fields[index];
+    PyObject *cell = cells[index] == NULL ? Py_None : cells[index];
+    if (!packer_cell(out, cell, field->levels, field->nullable, plan)) return 0;
+  }
+  return 1;
+}
+
+static void packer_clear(PyObject **cells, const packer_plan *plan) {
+  for (Py_ssize_t index = 0; index < plan->field_count; index++) Py_CLEAR(cells[index]);
+}
+
 /* Returns the position of a key's field, or -1. Keys usually come in the order of the fields. */
 static Py_ssize_t packer_position(PyObject *key, Py_ssize_t likely, const packer_plan *plan) {
   if (likely < plan->field_count && plan->fields[likely].key == key) return likely;
   if (!PyUnicode_CheckExact(key)) return -1;
-  PyObject *known = PyDict_GetItemWithError(plan->positions, key); /* Never removed or replaced. */
-  if (known != NULL) return PyLong_AsSsize_t(known);
-  PyObject *found = PyObject_CallFunctionObjArgs(plan->find_position, key, NULL);
+  PyObject *found = packer_recall(&plan->positions, key);
   Py_ssize_t position = found == NULL ? -1 : PyLong_AsSsize_t(found);
   Py_XDECREF(found);
   return position;
 }
 
-/* Yields borrowed keys and values: those of a dict, or of two tuples of the same length. */
-static inline int packer_next(PyObject *keys, PyObject *values, Py_ssize_t *cursor, PyObject **key,
-                              PyObject **value) {
-  if (keys == NULL) return PyDict_Next(values, cursor, key, value);
-  if (*cursor == PyTuple_Size(keys)) return 0;
-  *key = PyTuple_GetItem(keys, *cursor);
-  *value = PyTuple_GetItem(values, (*cursor)++);
-  return 1;
-}
-
-/* Takes a reference to every value before it reads any, because reading may change the row. */
-static int packer_fields(packer_buffer *out, PyObject *keys, PyObject *values,
-                         const packer_plan *plan) {
-  PyObject *stack[PACKER_STACK_CELLS] = {NULL}, **cells = stack, *key, *value;
-  if (plan->field_count > PACKER_STACK_CELLS)
-    cells = (PyObject **)PyMem_Calloc((size_t)plan->field_count, sizeof *cells);
-  if (cells == NULL) return 0;
-  int packed = 1;
+/* The functions that take a row return True if they packed it, and else what `encode` makes of its
+ * values. They read no attribute twice. */
+static PyObject *packer_dict(packer_buffer *out, PyObject *row, PyObject **cells,
+                             const packer_plan *plan) {
+#ifdef Py_GIL_DISABLED /* PyDict_Next is not safe on a dict that another thread can change. */
+  PyObject *dict = PyDict_Copy(row);
+  if (dict == NULL) return NULL;
+#else
+  PyObject *dict = Py_NewRef(row);
+#endif
+  PyObject *key, *value, *result = NULL;
   Py_ssize_t cursor = 0, position = -1;
-  while (packed && packer_next(keys, values, &cursor, &key, &value)) {
-    Py_INCREF(key);
+  int matches = 1;
+  while (matches && PyDict_Next(dict, &cursor, &key, &value)) {
     Py_INCREF(value);
     position = packer_position(key, position + 1, plan);
-    Py_DECREF(key);
-    packed = position >= 0 && position < plan->field_count && cells[position] == NULL;
-    if (packed) cells[position] = value;
-    if (!packed) Py_DECREF(value);
+    matches = position >= 0 && cells[position] == NULL;
+    if (matches) cells[position] = value;
+    if (!matches) Py_DECREF(value);
   }
-  for (position = 0; position < plan->field_count; position++) {
-    const packer_field *field = &plan->fields[position];
-    PyObject *cell = cells[position] == NULL ? Py_None : cells[position];
-    packed = packed && packer_cell(out, cell, field->levels, field->nullable, plan);
-    Py_XDECREF(cells[position]);
+  if (matches && packer_fields(out, cells, plan)) {
+    result = Py_NewRef(Py_True);
+  } else if (!PyErr_Occurred()) {
+    result = PyObject_CallFunctionObjArgs(plan->encode, dict, NULL);
   }
-  if (cells != stack) PyMem_Free(cells);
-  return packed;
-}
-
-/* The functions that take a row return True if they packed it, and else what `encode` makes of its
- * values. Neither reads an attribute twice. */
-static PyObject *packer_values(packer_buffer *out, PyObject *keys, PyObject *values,
-                               const packer_plan *plan) {
-  if (packer_fields(out, keys, values, plan)) return Py_NewRef(Py_True);
-  if (PyErr_Occurred()) return NULL;
-  return PyObject_CallFunctionObjArgs(plan->encode, values, keys, NULL);
-}
-
-static PyObject *packer_dict(packer_buffer *out, PyObject *dict, const packer_plan *plan) {
-#ifdef Py_GIL_DISABLED /* PyDict_Next is not safe on a dict that another thread can change. */
-  PyObject *copy = PyDict_Copy(dict);
-  PyObject *result = copy == NULL ? NULL : packer_values(out, NULL, copy, plan);
-  Py_XDECREF(copy);
+  Py_DECREF(dict);
   return result;
-#else
-  return packer_values(out, NULL, dict, plan);
-#endif
 }
 
-/* Returns the attributes of a model as a tuple, or NULL if `as_dict` must read it. */
-static PyObject *packer_attributes(PyObject *row, PyObject *keys, int may_have_extra) {
-  if (may_have_extra) {
-    PyObject *extra = PyObject_GetAttr(row, names.extra);
-    int has_none = extra == Py_None;
-    Py_XDECREF(extra);
-    if (extra == NULL) packer_decline(PyExc_AttributeError);
-    if (!has_none) return NULL;
-  }
+static int packer_has_extra(PyObject *row) {
+  PyObject *extra = PyObject_GetAttr(row, names.extra);
+  int has_extra = extra != Py_None;
+  if (extra == NULL) packer_decline(PyExc_AttributeError);
+  Py_XDECREF(extra);
+  return has_extra;
+}
+
+/* Returns NULL without an exception if `as_dict` must read the model. */
+static PyObject *packer_model(packer_buffer *out, PyObject *row, PyObject *layout, PyObject **cells,
+                              const packer_plan *plan) {
+  if (PyTuple_GetItem(layout, 2) == Py_True && packer_has_extra(row)) return NULL;
+  PyObject *keys = PyTuple_GetItem(layout, 0);
+  const uint32_t *positions = (uint32_t *)(void *)PyBytes_AsString(PyTuple_GetItem(layout, 1));
   Py_ssize_t count = PyTuple_Size(keys);
-  PyObject *values = PyTuple_New(count);
-  /* Attributes run the user's code, which could find the unfinished tuple through the collector. */
-  if (values != NULL && count > 0) PyObject_GC_UnTrack(values);
-  for (Py_ssize_t index = 0; values != NULL && index < count; index++) {
-    PyObject *value = PyObject_GetAttr(row, PyTuple_GetItem(keys, index));
-    if (value == NULL || PyTuple_SetItem(values, index, value) < 0) Py_CLEAR(values);
-  }
-  if (values == NULL) { /* `as_dict` turns these into DataError. */
-    packer_decline(PyExc_StopIteration);
+  for (Py_ssize_t index = 0; index < count; index++) {
+    cells[positions[index]] = PyObject_GetAttr(row, PyTuple_GetItem(keys, index));
+    if (cells[positions[index]] != NULL) continue;
+    packer_decline(PyExc_StopIteration); /* `as_dict` turns these two into DataError. */
     packer_decline(PyExc_StopAsyncIteration);
+    return NULL;
   }
-  return values;
+  if (packer_fields(out, cells, plan)) return Py_NewRef(Py_True);
+  PyObject *values = PyErr_Occurred() ? NULL : PyDict_New();
+  for (Py_ssize_t index = 0; values != NULL && index < count; index++)
+    if (PyDict_SetItem(values, PyTuple_GetItem(keys, index), cells[positions[index]]) < 0)
+      Py_CLEAR(values);
+  if (values == NULL) return NULL;
+  PyObject *result = PyObject_CallFunctionObjArgs(plan->encode, values, NULL);
+  Py_DECREF(values);
+  return result;
 }
 
 /* Also returns None, for anything that is not a row. */
-static PyObject *packer_row(packer_buffer *out, PyObject *row, const packer_plan *plan) {
-  if (PyDict_CheckExact(row)) return packer_dict(out, row, plan);
-  PyObject *layout = PyObject_CallFunctionObjArgs(plan->find_layout, Py_TYPE(row), NULL);
+static PyObject *packer_row(packer_buffer *out, PyObject *row, PyObject **cells,
+                            const packer_plan *plan) {
+  if (PyDict_CheckExact(row)) return packer_dict(out, row, cells, plan);
+  PyObject *layout = packer_recall(&plan->layouts, (PyObject *)Py_TYPE(row));
   if (layout == NULL) return NULL;
-  PyObject *keys = layout == Py_None ? NULL : PyTuple_GetItem(layout, 0);
-  PyObject *values = NULL, *result = NULL;
-  if (keys != NULL) values = packer_attributes(row, keys, PyTuple_GetItem(layout, 1) == Py_True);
-  if (values != NULL) {
-    result = packer_values(out, keys, values, plan);
-  } else if (!PyErr_Occurred()) {
-    values = PyObject_CallFunctionObjArgs(plan->as_dict, row, NULL);
-    if (values != NULL)
-      result = values == Py_None ? Py_NewRef(Py_None) : packer_dict(out, values, plan);
-  }
-  Py_XDECREF(values);
+  PyObject *result = layout == Py_None ? NULL : packer_model(out, row, layout, cells, plan);
   Py_DECREF(layout);
+  if (result != NULL || PyErr_Occurred()) return result;
+  packer_clear(cells, plan);
+  PyObject *dict = PyObject_CallFunctionObjArgs(plan->as_dict, row, NULL);
+  if (dict == NULL || dict == Py_None) return dict;
+  result = packer_dict(out, dict, cells, plan);
+  Py_DECREF(dict);
   return result;
 }
 
@@ -327,16 +348,23 @@ static PyObject *packer_row(packer_buffer *out, PyObject *row, const packer_plan
  * which the core never takes. `self` is a tuple of the plan's memory and what it borrows. */
 static PyObject *packer_run(PyObject *self, PyObject *row, const uint64_t *batch) {
   const packer_plan *plan = (const packer_plan *)(void *)PyBytes_AsString(PyTuple_GetItem(self, 0));
+  PyObject *stack[PACKER_STACK_CELLS], **cells = stack;
+  size_t cells_size = (size_t)plan->field_count * sizeof *cells;
+  if (cells_size > sizeof stack) cells = (PyObject **)PyMem_Malloc(cells_size);
+  if (cells == NULL) return PyErr_NoMemory();
+  memset(cells, 0, cells_size);
   packer_buffer out;
   out.data = out.stack;
   out.length = 0;
   out.capacity = sizeof out.stack;
-  PyObject *result = packer_row(&out, row, plan);
+  PyObject *result = packer_row(&out, row, cells, plan);
+  packer_clear(cells, plan);
   if (result == Py_True && !(batch && (*core.append)(plan->writer, *batch, out.data, out.length))) {
     Py_DECREF(result);
     result = PyBytes_FromStringAndSize((char *)out.data, (Py_ssize_t)out.length);
   }
   if (out.data != out.stack) PyMem_Free(out.data);
+  if (cells != stack) PyMem_Free(cells);
   return result;
 }
 
@@ -357,11 +385,15 @@ static PyObject *packer_new(PyObject *module, PyObject *arguments) {
   packer_plan head;
   PyObject *fields, *owner, *result = NULL;
   unsigned long long address;
-  if (!PyArg_ParseTuple(arguments, "O!O!O(OOOO)(OOOO)KO", &PyTuple_Type, &fields, &PyDict_Type,
-                        &head.positions, &head.find_position, &head.find_layout, &head.find_reader,
+  if (!PyArg_ParseTuple(arguments, "O!(OO)(OO)(OO)(OOOOOO)KO", &PyTuple_Type, &fields,
+                        &head.positions.function, &head.positions.results, &head.layouts.function,
+                        &head.layouts.results, &head.readers.function, &head.readers.results,
                         &head.as_dict, &head.encode, &head.timestamp_type, &head.duration_type,
                         &head.epoch, &head.zero_span, &address, &owner))
     return NULL;
+  head.days = packer_member_offset(Py_TYPE(head.zero_span), "days");
+  head.seconds = packer_member_offset(Py_TYPE(head.zero_span), "seconds");
+  head.microseconds = packer_member_offset(Py_TYPE(head.zero_span), "microseconds");
   head.writer = (const nxx_writer *)(uintptr_t)address;
   head.field_count = PyTuple_Size(fields);
   size_t size = sizeof head + (size_t)head.field_count * sizeof(packer_field);

@@ -59,6 +59,7 @@ struct Cells {
 }
 
 impl Cells {
+    #[inline]
     fn push_offset(&mut self, count: usize) {
         let last = self.offsets.last().copied().unwrap_or(0);
         self.offsets.push(last.saturating_add(count as u64));
@@ -144,7 +145,9 @@ impl RowFormat {
         }
         let mut builder = Builder::new(Arc::clone(&self.schema), count)?;
         for (column, (field, (states, cells))) in self.fields.iter().zip(columns).enumerate() {
-            builder.states(column, &states)?;
+            if states.contains(&STATE_NULL) {
+                builder.states(column, &states)?;
+            }
             for (depth, (level, cells)) in field.levels.iter().zip(cells).enumerate() {
                 let offsets = cells.offsets.into_iter();
                 match level {
