@@ -83,10 +83,13 @@ class RowPacker:
             or as_dict(data) is not None
         ):
             raise TypeError(f"pass a list of rows or Arrow data, not {type(data).__name__}")
-        pack = self.pack
+        if type(data) is list:  # It can be read again, to find the error.
+            copies: list[Any] = list(map(self.pack, data))
+            if len(copies) == len(data) and all(copies):  # StopIteration would end `map` silently.
+                return copies
         rows: list[RowCopy] = []
         for item in data:
-            if (row := pack(item)) is None:
+            if (row := self.pack(item)) is None:
                 kind = type(item).__name__
                 raise TypeError(f"row {len(rows)} is of type {kind}, not a dict or model")
             rows.append(row)

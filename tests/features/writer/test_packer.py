@@ -290,6 +290,15 @@ def test_uuid_out_of_range_is_not_truncated(number):
         assert type(RowPacker(SCHEMA, {}).pack({"id": 1, "f11": forged_uuid(number)})) is str
 
 
+def test_stop_iteration_in_a_zone_drops_no_rows():
+    class Stops(Summer):
+        def utcoffset(self, moment):
+            raise StopIteration
+
+    with pytest.raises(StopIteration):
+        Batch.from_data(SCHEMA, [{"id": 1}, {"id": 2, "f13": NOON.replace(tzinfo=Stops())}])
+
+
 def test_wide_row():
     row = {f"f{index}": index for index in reversed(range(100))}
     assert Batch.from_data(Schema(", ".join(f"f{n} U8" for n in range(100))), [row]).rows() == [row]
