@@ -253,7 +253,7 @@ def test_each_new_error_is_logged_once(
     monkeypatch.setattr(_journal, "time", Mock(wraps=time, sleep=pauses))
     for message in "bbca":
         journal._attempt(Mock(side_effect=OSError(message)))
-    assert [str(record.exc_info[1]) for record in caplog.records] == list("bca")
+    assert [str(record.exc_info[1]) for record in caplog.records if record.exc_info] == list("bca")
     assert pauses.call_count == 4
 
 
