@@ -11,7 +11,7 @@ from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import NULL, check
-from nervix_ffi.errors import CancelledError, ClosedError, Error
+from nervix_ffi.errors import CancelledError, ClosedError, Error, InterruptedReadError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -104,6 +104,10 @@ class Call(Wait):
             self._stop(lib.nxx_cancel_expire)
         try:
             self._invoke()
+        except InterruptedReadError:
+            # It is reported only once, so a log handler must not replace it. The next call logs.
+            self._log = None
+            raise
         finally:
             if self._log is not None:
                 self._log.read()

@@ -125,7 +125,7 @@ impl Clock {
 
 impl Drop for Clock {
     fn drop(&mut self) {
-        self.session.free_clock(self.id);
+        self.session.release(Released::Clock(self.id));
     }
 }
 

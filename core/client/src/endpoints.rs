@@ -8,7 +8,7 @@ use bytes::Bytes;
 use nervix_batch::{difference, Batch, BatchError};
 use nervix_engine::{
     Call, CallResult, Contract, Decision, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
-    OpenRequest, ReopenReason, Role, Settlement, Stop, SubmissionOutcome, WriterOptions,
+    OpenRequest, ReopenReason, Role, Settlement, SubmissionOutcome, WriterOptions,
 };
 use nervix_wire::types::{ProducerAdmission, RowField};
 
@@ -150,7 +150,7 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        self.session.free_endpoint(self.id);
+        self.session.release(Released::Endpoint(self.id));
     }
 }
 
@@ -360,16 +360,9 @@ impl Consumer {
         let endpoint = &self.endpoint;
         // A delivery cannot be settled without its consumer, which keeps the session open.
         let session = endpoint.session.weak_handle()?;
-        let is_cancelled = || cancel.and_then(Cancel::stop_reason) == Some(Stop::Cancelled);
-        match session.call(Call::NextDelivery(endpoint.id), cancel, None) {
-            Ok(CallResult::Delivery(delivery)) => Ok(self.delivery(session, delivery)),
-            Ok(other) => Err(unexpected(&other)),
-            // It is reported only once, and a host ignores the error of a call that it cancelled.
-            Err(error) if error.kind == ErrorKind::Interrupted && is_cancelled() => {
-                session.enter(|engine, now| engine.unread_interruption(now, endpoint.id, error))?;
-                Err(Error::new(ErrorKind::Cancelled, "the read was cancelled"))
-            }
-            Err(error) => Err(error),
+        match session.call(Call::NextDelivery(endpoint.id), cancel, None)? {
+            CallResult::Delivery(delivery) => Ok(self.delivery(session, delivery)),
+            other => Err(unexpected(&other)),
         }
     }
 

@@ -13,7 +13,7 @@ use nervix_wire::CheckedRows;
 use crate::cancel::Cancel;
 use crate::fork;
 use crate::locks::lock;
-use crate::session::{unexpected, Session};
+use crate::session::{unexpected, Released, Session};
 
 /// The reader of one subscription. Its events bypass [`Session::next_event`]. It does not keep the
 /// session alive, and dropping it closes the subscription.
@@ -191,6 +191,6 @@ impl Drop for Subscription {
             // Another thread may have been changing it.
             std::mem::forget(std::mem::take(&mut self.unread));
         }
-        self.session.free_subscription(self.id);
+        self.session.release(Released::Subscription(self.id));
     }
 }

@@ -8,7 +8,7 @@ use nervix_wire::types::{
     DomainClockTicked,
 };
 
-use crate::api::{truncate_message, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
+use crate::api::{truncate_message, Arrival, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
 use crate::projection::{DomainClock, Tick};
 use crate::restoration::RestorationCause;
 use crate::servers::{Backoff, Jitter, BACKGROUND_BACKOFF};
@@ -444,13 +444,22 @@ impl Clocks {
         let Some(clock) = self.find_mut(id) else {
             return Next::EndOfStream;
         };
+        let arrival = Arrival {
+            source: id.0,
+            sequence: clock.sequence,
+            is_counted: false,
+        };
         let kind = clock.take();
         let domain = Arc::clone(&clock.domain);
         if !clock.unread.any() {
             clock.sequence = 0;
         }
         match kind {
-            Some(kind) => Next::Event(ClockEvent { domain, kind }),
+            Some(kind) => Next::Event(ClockEvent {
+                domain,
+                kind,
+                arrival,
+            }),
             None if self.ended.contains_key(&domain) => Next::EndOfStream,
             None => Next::Nothing,
         }
@@ -458,9 +467,7 @@ impl Clocks {
 
     /// Marks an event that was taken as unread again. Later events coalesce with it as usual.
     pub(crate) fn unread(&mut self, event: ClockEvent) {
-        let ended = self.ended.get_mut(&event.domain);
-        let has_ended = ended.is_some();
-        let Some(clock) = ended.or_else(|| self.clocks.get_mut(&event.domain)) else {
+        let Some(clock) = self.find_mut(ClockId(event.arrival.source)) else {
             return;
         };
         let is_attached = matches!(clock.state, AttachState::Attached(_));
@@ -476,8 +483,11 @@ impl Clocks {
             }
             ClockEventKind::State(_) => unread.state |= is_attached,
             ClockEventKind::Tick { tick, .. } => unread.tick |= clock.tick == Some(tick),
-            ClockEventKind::Ended(reason) if has_ended => unread.ended = Some(reason),
-            ClockEventKind::RestorationFailed { .. } | ClockEventKind::Ended(_) => {}
+            ClockEventKind::Ended(reason) => unread.ended = Some(reason),
+            ClockEventKind::RestorationFailed { .. } => {}
+        }
+        if unread.any() && !(1..event.arrival.sequence).contains(&clock.sequence) {
+            clock.sequence = event.arrival.sequence;
         }
         self.announce(&event.domain);
     }

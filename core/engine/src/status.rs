@@ -33,15 +33,8 @@ const NAMES: [&str; 17] = [
 
 /// Returns whether a call that ended with this status may succeed if it is repeated unchanged.
 pub(crate) fn is_temporary(code: u32) -> bool {
-    matches!(
-        name(code),
-        "OK" | "CANCELLED" | "UNKNOWN" | "DEADLINE_EXCEEDED" | "RESOURCE_EXHAUSTED" | "ABORTED"
-    )
-}
-
-fn name(code: u32) -> &'static str {
-    let name = usize::try_from(code).ok().and_then(|code| NAMES.get(code));
-    name.unwrap_or(&"UNKNOWN")
+    // OK, CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, ABORTED, and undefined codes.
+    matches!(code, 0 | 1 | 2 | 4 | 8 | 10 | 17..)
 }
 
 impl Cause {
@@ -79,7 +72,7 @@ impl fmt::Display for Cause {
                 message,
             } => write!(f, "is unavailable{}", detail(message)),
             Self::Status { code, message } => {
-                let name = name(*code);
+                let name = NAMES.get(*code as usize).unwrap_or(&"UNKNOWN");
                 write!(
                     f,
                     "ended the call with {name} (grpc-status {code}){}",

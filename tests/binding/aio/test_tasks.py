@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import wraps
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import nervix_ffi
 from nervix_ffi import aio
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.marshal import check
+from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.waker import Waker
 from nervix_ffi.enums import ClockState
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S, eventually, node_with, publish
@@ -153,6 +159,37 @@ async def test_cancelled_read_passes_its_interruption_on(
             await cancel_on_arrival(
                 out.next, lambda: node.control("cut"), lambda: session.stats()["connections"] > 1
             )
+
+
+@with_async_session
+async def test_freed_token_passes_its_interruption_on(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    async with session.open_consumer("out") as out:
+        token = Waker().new_token(1)
+        delivery = Owner("nx_delivery", lib.nx_delivery_release)
+        check(lib.nx_consumer_next(out._handle.pointer, token, delivery.address))
+        node.control("cut")
+        eventually(lambda: session.stats()["connections"] > 1)
+        del token
+        with pytest.raises(nervix_ffi.InterruptedReadError):
+            await out.next(timeout=0.1)
+
+
+@with_async_session
+async def test_log_handler_does_not_replace_interruption(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    async with session.open_consumer("out") as out:
+        reading = asyncio.ensure_future(out.next())
+        await asyncio.sleep(0.02)
+        node.control("cut")
+        node.wait(consumers=1)
+        with (
+            patch.object(logging.getLogger("nervix_ffi"), "handle", side_effect=KeyError),
+            pytest.raises(nervix_ffi.InterruptedReadError),
+        ):
+            await reading
 
 
 @with_async_session

@@ -439,11 +439,8 @@ impl Commands {
                 code: UNAUTHENTICATED,
                 ..
             } => {
-                self.fail(
-                    cx,
-                    id,
-                    Failure::Error(ErrorKind::Connect, cause.to_string()),
-                );
+                let kind = self.closed_kind(id, ErrorKind::Connect);
+                self.fail(cx, id, Failure::Error(kind, cause.to_string()));
                 cx.change = Some(ConnectionChange::CredentialsRefused(cause.to_string()));
             }
             Cause::Status {

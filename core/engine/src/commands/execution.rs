@@ -252,15 +252,12 @@ impl Execution {
 /// A failed download is never presented as a failure of the backup itself.
 fn describe_download_failure(failure: Failure) -> (ErrorKind, String) {
     const FETCH: &str = "execute the same execution again to fetch it";
-    // Refused credentials are final too.
-    let keeps_kind = matches!(
-        failure,
-        Failure::Stopped(..) | Failure::Error(ErrorKind::Connect, _)
-    );
+    let is_stopped = matches!(failure, Failure::Stopped(..));
     let (kind, reason) = failure.into_parts();
     let (kind, advice) = match kind {
         ErrorKind::Rejected => (kind, "make another backup"),
-        _ if keeps_kind => (kind, FETCH),
+        ErrorKind::Closed => (kind, "recover the command in a new session to fetch it"),
+        _ if is_stopped => (kind, FETCH),
         _ => (ErrorKind::Transport, FETCH),
     };
     let message =

@@ -282,8 +282,15 @@ impl Commands {
         reason: &str,
     ) {
         while let Some(run) = self.queue.pop_front() {
-            self.give_up(cx, &run, unsent, reason.to_owned());
+            let kind = self.closed_kind(run.execution, unsent);
+            self.give_up(cx, &run, kind, reason.to_owned());
         }
+    }
+
+    /// Returns the error kind for a command whose session closes. A completed backup has run.
+    fn closed_kind(&self, id: ExecutionId, unsent: ErrorKind) -> ErrorKind {
+        let backup = self.executions.get(&id).and_then(Execution::pending_backup);
+        backup.map_or(unsent, |_| ErrorKind::Closed)
     }
 
     /// Ends a dequeued call without waiting any longer. An available outcome takes precedence.

@@ -44,6 +44,8 @@ pub(super) struct Consumer {
     read_ahead: usize,
     /// The number of deliveries that have arrived.
     arrivals: u64,
+    /// How many of the first arrivals are revoked, because their attachment has ended (EC-6).
+    revoked: u64,
     /// The earliest time to send a read, after the server was busy.
     due: Instant,
     backoff: Backoff,
@@ -99,6 +101,7 @@ impl Consumer {
     }
 
     fn discard_ready(&mut self) {
+        self.revoked = self.arrivals;
         self.ready.clear();
         self.ready_bytes = 0;
         self.overflowed = false;
@@ -137,8 +140,8 @@ impl Consumer {
 
     /// Returns whether another read is useful, and the credit has room for its reply. The server's
     /// own count does not bound the buffer, because an expired attempt frees its credit.
-    pub(super) fn wants_read(&self, contract: &Contract) -> bool {
-        (self.started || !self.waiting.is_empty())
+    fn wants_read(&self, contract: &Contract) -> bool {
+        self.started
             && self.reads.len() <= self.read_ahead
             && self.reads.len() + self.ready.len() < credit(contract)
             && !self.overflowed
@@ -233,11 +236,10 @@ impl Endpoints {
             return;
         };
         delivery.arrival.is_counted = true;
-        let order = |delivery: &Delivery| delivery.arrival.sequence;
-        if let Err(index) = consumer
-            .ready
-            .binary_search_by_key(&order(&delivery), order)
-        {
+        let sequence = delivery.arrival.sequence;
+        let ready = &consumer.ready;
+        let place = ready.binary_search_by_key(&sequence, |other| other.arrival.sequence);
+        if let (Err(index), true) = (place, sequence > consumer.revoked) {
             consumer.ready_bytes = consumer.ready_bytes.saturating_add(delivery.batch.len());
             consumer.ready.insert(index, delivery);
             consumer.serve_calls(cx);
@@ -305,7 +307,7 @@ impl Endpoints {
                         batch: batch.batch,
                         members: batch.members,
                         execution_now: batch.execution_now_unix_nanos,
-                        arrival: Arrival::next(&mut consumer.arrivals),
+                        arrival: Arrival::next(id.0, &mut consumer.arrivals),
                     });
                     consumer.serve_calls(cx);
                     consumer.discard_expired(cx, contract);
@@ -344,21 +346,17 @@ impl Endpoints {
 
     /// Keeps each consumer's reads in flight, up to its credit (EC-2).
     pub(super) fn send_reads(&mut self, cx: &mut Context) {
-        let mut slots = None;
-        for id in self.by_id.active_ids() {
-            let Some(attachment) = self.by_id.get(&id).and_then(Endpoint::next_read) else {
-                continue;
-            };
-            let slots = slots.get_or_insert_with(|| ReadSlots::new(self.by_id.values()));
-            let unconfirmed_acks = self.settlements.unconfirmed(id);
-            let Some((consumer, contract)) = expected(self.attached_consumer(id, attachment))
+        let mut slots = ReadSlots::new(self.by_id.values());
+        for (&id, endpoint) in &mut self.by_id {
+            let (Side::Consumer(consumer), AttachState::Attached(attachment)) =
+                (&mut endpoint.side, endpoint.attach_state)
             else {
                 continue;
             };
-            consumer.started = true;
-            while consumer.wants_read(contract)
+            consumer.started |= !consumer.waiting.is_empty();
+            while consumer.wants_read(&endpoint.contract)
                 && consumer.due <= cx.now
-                && unconfirmed_acks <= credit(contract)
+                && self.settlements.unconfirmed(id) <= credit(&endpoint.contract)
                 && slots.take(consumer)
             {
                 let pending = PendingRequest::Read(id, attachment.id);

@@ -663,10 +663,7 @@ impl Endpoints {
         }
         self.settlements.expire(cx);
         let mut expired = Vec::new();
-        for id in self.by_id.active_ids() {
-            let Some(endpoint) = expected(self.by_id.get_mut(&id)) else {
-                continue;
-            };
+        for endpoint in self.by_id.values_mut() {
             match (&mut endpoint.side, endpoint.attach_state) {
                 (
                     Side::Producer(producer),
@@ -691,9 +688,9 @@ impl Endpoints {
     pub(crate) fn send_opens(&mut self, cx: &mut Context, conn: ConnId) -> bool {
         let restorable: Vec<EndpointId> = self
             .by_id
-            .active()
+            .iter()
             .filter(|(_, endpoint)| endpoint.restoration_due().is_some_and(|due| due <= cx.now))
-            .map(|(id, _)| id)
+            .map(|(id, _)| *id)
             .collect();
         for id in restorable {
             if !self.send_restoration(cx, conn, id) {
@@ -744,7 +741,7 @@ impl Endpoints {
         self.send_releases(cx);
         self.update_writers(cx);
         // Producers take turns at a full window.
-        let mut ids = self.by_id.active_ids();
+        let mut ids: Vec<EndpointId> = self.by_id.keys().copied().collect();
         let served = ids.partition_point(|id| Some(*id) <= self.last_sender);
         ids.rotate_left(served);
         for id in ids {
@@ -756,7 +753,6 @@ impl Endpoints {
         self.ledgers.warn(cx);
         self.send_settlements(cx);
         self.send_reads(cx);
-        self.by_id.deactivate_idle();
     }
 
     fn send_close(&mut self, cx: &mut Context, id: EndpointId) {

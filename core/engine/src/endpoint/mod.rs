@@ -13,13 +13,11 @@ mod producers;
 mod reopening;
 mod settlements;
 mod state;
-mod table;
 mod writers;
 
 use settlements::Settlements;
 pub(crate) use state::AttachmentId;
-use state::{AttachState, PendingOpen, Side};
-use table::EndpointTable;
+use state::{AttachState, Endpoint, PendingOpen, Side};
 use writers::Writers;
 
 /// A session's endpoints and their pending calls.
@@ -28,7 +26,8 @@ pub(crate) struct Endpoints {
     next: u64,
     /// The producer that sent a batch most recently. It is the last to send again.
     last_sender: Option<EndpointId>,
-    by_id: EndpointTable,
+    /// Each event visits them all. A server allows a session 32 producers and 32 consumers.
+    by_id: BTreeMap<EndpointId, Endpoint>,
     /// All have the same timeout, so the first one expires first.
     opens: BTreeMap<CallId, PendingOpen>,
     settlements: Settlements,
@@ -52,12 +51,11 @@ impl Endpoints {
 
     /// Returns whether a call is waiting for an endpoint to be opened or restored.
     pub(crate) fn has_waiting_call(&self) -> bool {
-        let mut active = self.by_id.active();
-        !self.opens.is_empty() || active.any(|(_, endpoint)| endpoint.has_waiter())
+        !self.opens.is_empty() || self.by_id.values().any(Endpoint::has_waiter)
     }
 
     pub(crate) fn any_interrupted(&self) -> bool {
-        self.by_id.active().any(|(_, endpoint)| {
+        self.by_id.values().any(|endpoint| {
             endpoint.reopening.is_some()
                 || matches!(endpoint.attach_state, AttachState::Interrupted { .. })
         })
@@ -87,7 +85,7 @@ impl Endpoints {
         for (_, _, due) in &self.releases {
             wakeup.at(*due);
         }
-        for (_, endpoint) in self.by_id.active() {
+        for endpoint in self.by_id.values() {
             match endpoint.attach_state {
                 AttachState::Interrupted { due } if online => wakeup.at(due),
                 AttachState::Closing {

@@ -145,30 +145,6 @@ impl Endpoint {
             || (waiting && matches!(self.attach_state, AttachState::Interrupted { .. }))
     }
 
-    /// Returns the attachment on which a consumer wants to send another read.
-    pub(super) fn next_read(&self) -> Option<AttachmentId> {
-        match (&self.side, self.attach_state) {
-            (Side::Consumer(consumer), AttachState::Attached(attachment)) => {
-                consumer.wants_read(&self.contract).then_some(attachment)
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns whether it has no timer and nothing to send, so that events need not visit it.
-    pub(super) fn is_idle(&self) -> bool {
-        let is_settled = match self.attach_state {
-            AttachState::Attached(_) => true,
-            AttachState::ReopenRequired(..) | AttachState::Closed => !self.freed,
-            _ => false,
-        };
-        let has_work = match &self.side {
-            Side::Producer(producer) => !producer.is_idle(),
-            Side::Consumer(_) => self.next_read().is_some(),
-        };
-        is_settled && !has_work && self.reopening.is_none()
-    }
-
     pub(super) fn state(&self) -> EndpointState {
         match self.attach_state {
             AttachState::Attached(_) => EndpointState::Active,
@@ -289,11 +265,6 @@ impl Producer {
             last_place: 0,
             rejoins: BTreeSet::new(),
         }
-    }
-
-    /// Returns whether no batch waits for credit, to be sent or for its reply.
-    fn is_idle(&self) -> bool {
-        self.waiters.is_empty() && self.queued.is_empty() && self.sent.is_empty()
     }
 
     /// Reports the first timer of each ordered queue. `drive` removes those that expire.

@@ -438,10 +438,10 @@ fn refused_download_reports_completed_backup() {
 // rule, T-5, T-6
 #[test]
 fn final_download_status_is_no_transport_error() {
-    for code in (0..=16).filter(|code| *code != UNAVAILABLE) {
+    for code in (0..=17).filter(|code| *code != UNAVAILABLE) {
         let kind = match code {
-            0 | 1 | 2 | 4 | 8 | 10 => ErrorKind::Transport,
-            16 => ErrorKind::Connect,
+            0 | 1 | 2 | 4 | 8 | 10 | 17 => ErrorKind::Transport,
+            16 => ErrorKind::Closed,
             _ => ErrorKind::Rejected,
         };
         let (mut harness, conn) = Harness::connected();
@@ -450,6 +450,27 @@ fn final_download_status_is_no_transport_error() {
         harness.ends(step, ended_with(code, false));
         let error = harness.fails(call, kind);
         assert!(error.message.contains("the backup completed"), "{error}");
+    }
+}
+
+// rule: A-6, T-5
+#[test]
+fn download_of_closed_session_advises_new_session() {
+    for is_refused in [false, true] {
+        let (mut harness, conn) = Harness::connected();
+        let (call, execution, _) = harness.backed_up(conn);
+        let (step, _) = harness.expect_step();
+        if is_refused {
+            harness.ends(step, ended_with(16, false));
+        } else {
+            harness.engine.shut_down();
+            harness.pump();
+        }
+        for call in [call, harness.call(Call::Execute(execution))] {
+            let error = harness.fails(call, ErrorKind::Closed);
+            assert!(error.message.contains("the backup completed"), "{error}");
+            assert!(error.message.contains("in a new session"), "{error}");
+        }
     }
 }
 

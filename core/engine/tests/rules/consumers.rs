@@ -1117,6 +1117,9 @@ fn ended_settlement_discards_deliveries_read_ahead() {
     harness.settle(&first, Decision::Ack);
     let (id, _) = harness.expect_settlement(conn);
     harness.reply(conn, id, settled(EmitterSettlement::ConsumerEnded));
+    harness
+        .engine
+        .unread(harness.time(), CallResult::Delivery(first));
     let call = harness.call(Call::NextDelivery(consumer));
     assert!(harness.is_waiting(call));
     harness.reply(conn, reads[0], consumer_ended());

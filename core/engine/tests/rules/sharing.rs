@@ -20,10 +20,22 @@ fn cost_of_event(harness: &mut Harness) -> Duration {
     (0..200).map(sample).min().unwrap()
 }
 
+fn follow(harness: &mut Harness, conn: ConnId, domain: &str) {
+    let options = nervix_engine::PrepareOptions {
+        domain: Some(domain.to_owned()),
+        ..Default::default()
+    };
+    let (attach, _) = harness.prepare_with("ATTACH DOMAIN CLOCK;", options);
+    harness.call(Call::Execute(attach));
+    let (id, _) = harness.expect_clock_attach(conn);
+    harness.reply(conn, id, clock_attached(domain, clock(7, paced())));
+}
+
+/// Producers and consumers are left out, because a server allows a session only 32 of each.
 #[test]
 fn events_do_not_visit_idle_things() {
     type Add = fn(&mut Harness, ConnId, u64);
-    let things: [(&str, Add); 8] = [
+    let things: [(&str, Add); 6] = [
         ("sleeps", |harness, _, number| {
             let clock = harness.engine.domain_clock("d").unwrap();
             harness.call(Call::SleepUntil(clock, i64::MAX - number as i64));
@@ -35,21 +47,7 @@ fn events_do_not_visit_idle_things() {
             harness.call(Call::NextClockEvent);
         }),
         ("clocks", |harness, conn, number| {
-            let domain = format!("d{number}");
-            let options = nervix_engine::PrepareOptions {
-                domain: Some(domain.clone()),
-                ..Default::default()
-            };
-            let (attach, _) = harness.prepare_with("ATTACH DOMAIN CLOCK;", options);
-            harness.call(Call::Execute(attach));
-            let (id, _) = harness.expect_clock_attach(conn);
-            harness.reply(conn, id, clock_attached(&domain, clock(7, paced())));
-        }),
-        ("producers", |harness, conn, _| {
-            harness.producer(conn);
-        }),
-        ("consumers", |harness, conn, _| {
-            harness.consumer(conn);
+            follow(harness, conn, &format!("d{number}"));
         }),
         ("lookups", |harness, _, _| {
             harness.suggest("S");
@@ -184,5 +182,33 @@ fn unread_clock_events_do_not_outlive_a_gap() {
         unread(&mut harness, result);
     }
     assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
+    harness.no_clock_event();
+}
+
+// rule: B-9
+#[test]
+fn unread_clock_event_keeps_its_place() {
+    let (mut harness, conn) = Harness::connected();
+    for domain in ["d", "e"] {
+        follow(&mut harness, conn, domain);
+        harness.frame(conn, clock_ticked(domain, 7, 1));
+    }
+    let first = read(&mut harness, &Call::NextClockEvent);
+    unread(&mut harness, &first);
+    assert_eq!(&*harness.clock_event().domain, "d");
+}
+
+// rule: K-3
+#[test]
+fn unread_clock_event_skips_later_attachment() {
+    let (mut harness, conn) = Harness::connected();
+    harness.follow(conn, "d", clock(7, paced()));
+    harness.frame(conn, clock_observed("d", clock(8, paced())));
+    let old = read(&mut harness, &Call::NextClockEvent);
+    harness.execute("DETACH DOMAIN CLOCK;");
+    let (id, _) = harness.expect_clock_detach(conn);
+    harness.reply(conn, id, clock_detached("d"));
+    harness.follow(conn, "d", clock(8, paced()));
+    unread(&mut harness, &old);
     harness.no_clock_event();
 }

@@ -40,6 +40,7 @@ fn event(kind: ClockEventKind) -> *mut ClockEvent {
     shared(ClockEvent {
         domain: Arc::from("d"),
         kind,
+        arrival: Default::default(),
     })
 }
 
