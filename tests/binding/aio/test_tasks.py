@@ -184,7 +184,7 @@ async def test_log_handler_does_not_replace_interruption(
         reading = asyncio.ensure_future(out.next())
         await asyncio.sleep(0.02)
         node.control("cut")
-        node.wait(consumers=1)
+        node.wait(sessions_opened=2)
         with (
             patch.object(logging.getLogger("nervix_ffi"), "handle", side_effect=KeyError),
             pytest.raises(nervix_ffi.InterruptedReadError),
