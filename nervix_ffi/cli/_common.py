@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import functools
+import signal
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any, NoReturn
 
 import click
@@ -19,6 +22,34 @@ FAILED = 1
 UNREACHABLE = 3
 UNKNOWN = 4
 INTERRUPTED = 130
+
+#: How long connecting may take without a message.
+QUIET_CONNECT_S = 5.0
+
+
+class StopSignals(ExitStack):
+    """Turns SIGINT, SIGTERM and SIGHUP into a flag, so that they cannot interrupt a write."""
+
+    received = False
+    #: Whether a second signal raises, which is the only way out of a blocked pipe.
+    forceable = True
+
+    def __init__(self, on_stop: Callable[[], None] = lambda: None) -> None:
+        super().__init__()
+        self._on_stop = on_stop
+
+    def __enter__(self) -> StopSignals:
+        for name in ("SIGINT", "SIGTERM", "SIGHUP"):
+            number = getattr(signal, name, None)
+            if number is not None and signal.getsignal(number) != signal.SIG_IGN:  # As by nohup.
+                self.callback(signal.signal, number, signal.signal(number, self._handle))
+        return self
+
+    def _handle(self, *_: object) -> None:
+        if self.received and self.forceable:
+            raise KeyboardInterrupt
+        self.received = True
+        self._on_stop()
 
 
 def is_uncertain(error: BaseException) -> bool:
@@ -105,6 +136,21 @@ def with_connection(function: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
+@contextmanager
+def _report_slow_connect() -> Iterator[None]:
+    """Print a notice during a long connect, which has no session to log to yet."""
+    from nervix_ffi.cli._output import print_status
+
+    notice = "Still connecting. To give up sooner and see each server's answer, use --timeout."
+    timer = threading.Timer(QUIET_CONNECT_S, print_status, (notice, "yellow"))
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) -> Session:
     """Connect with the options of ``with_connection``, selecting the only domain by default."""
     from nervix_ffi.cli._output import show_log
@@ -123,17 +169,18 @@ def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) 
             raise click.UsageError(f"No password for {settings.username}. Set NERVIX_PASSWORD.")
         password = click.prompt(f"Password of {settings.username}", hide_input=True, err=True)
     try:
-        session = connect(
-            connect_options.get("server"),
-            username=connect_options.get("user"),
-            password=password,
-            domain=connect_options.get("domain"),
-            ca_file=connect_options.get("ca_file"),
-            request_timeout=connect_options.get("timeout"),
-            retry_timeout=connect_options.get("timeout"),
-            archive_timeout=connect_options.get("timeout"),
-            timeout=connect_options.get("timeout"),
-        )
+        with _report_slow_connect():
+            session = connect(
+                connect_options.get("server"),
+                username=connect_options.get("user"),
+                password=password,
+                domain=connect_options.get("domain"),
+                ca_file=connect_options.get("ca_file"),
+                request_timeout=connect_options.get("timeout"),
+                retry_timeout=connect_options.get("timeout"),
+                archive_timeout=connect_options.get("timeout"),
+                timeout=connect_options.get("timeout"),
+            )
     except errors.DeadlineError as error:
         raise errors.ConnectError(str(error)) from error
     except errors.ConnectError as error:

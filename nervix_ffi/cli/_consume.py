@@ -16,7 +16,14 @@ from rich.text import Text
 from nervix_ffi import DeadlineError, Delivery
 from nervix_ffi._load.options import FORMATS, TEXT_FORMATS
 from nervix_ffi._util.platform import sync_directory
-from nervix_ffi.cli._common import as_json, open_session, with_connection
+from nervix_ffi.cli._common import (
+    INTERRUPTED,
+    StopSignals,
+    as_json,
+    fail,
+    open_session,
+    with_connection,
+)
 from nervix_ffi.cli._file_writer import FileWriter
 from nervix_ffi.cli._output import err, out, print_json, print_status
 
@@ -126,6 +133,7 @@ def consume(
             emitter, fields, credit_batches=credit_batches, credit_bytes=credit_bytes
         ) as consumer,
         FileWriter(None, file_format, consumer.schema) if to_stdout else nullcontext() as stdout,
+        StopSignals(consumer.stop),
     ):
         if stdout is None:
             folder.mkdir(parents=True, exist_ok=True)
@@ -152,8 +160,8 @@ def consume(
                     identities.add(delivery.identity)
                     if len(identities) == count:
                         break
-        except KeyboardInterrupt:
-            if count is not None:
-                raise
-        with suppress(DeadlineError):
-            consumer.close(timeout=CLOSE_TIMEOUT_S)
+        finally:
+            with suppress(DeadlineError):
+                consumer.close(timeout=CLOSE_TIMEOUT_S)
+    if count is not None and len(identities) < count:
+        fail("interrupted", INTERRUPTED)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import signal
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, nullcontext
+from contextlib import nullcontext
 from json import dumps, loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -32,7 +31,7 @@ from nervix_ffi._data.convert import format_rows
 from nervix_ffi._load.options import FORMATS
 from nervix_ffi._load.paths import detect_format
 from nervix_ffi._util.text import escape_controls, printable
-from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
+from nervix_ffi.cli._common import FAILED, StopSignals, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import err, make_table, out, pluralize
 
 if TYPE_CHECKING:
@@ -145,27 +144,7 @@ def _cell(row: dict[str, Any], name: str) -> Text:
     return Text(escape_controls(text).replace("\n", "\\n").replace("\t", "\\t"))
 
 
-class _StopSignals(ExitStack):
-    """Turns SIGINT, SIGTERM and SIGHUP into a flag, so that they cannot interrupt a write."""
-
-    received = False
-    #: Whether a second signal raises, which is the only way out of a blocked pipe.
-    forceable = True
-
-    def __enter__(self) -> _StopSignals:
-        for name in ("SIGINT", "SIGTERM", "SIGHUP"):
-            number = getattr(signal, name, None)
-            if number is not None and signal.getsignal(number) != signal.SIG_IGN:  # As by nohup.
-                self.callback(signal.signal, number, signal.signal(number, self._handle))
-        return self
-
-    def _handle(self, *_: object) -> None:
-        if self.received and self.forceable:
-            raise KeyboardInterrupt
-        self.received = True
-
-
-def _events(subscription: Subscription, stop: _StopSignals | None) -> Iterator[Event | None]:
+def _events(subscription: Subscription, stop: StopSignals | None) -> Iterator[Event | None]:
     """Yield events, or None after an idle interval. After a signal, yield those still queued."""
     while stop is None or not stop.received:
         try:
@@ -185,7 +164,7 @@ def follow(
     count: int | None = None,
     *,
     show_count: bool = True,
-    stop: _StopSignals | None = None,
+    stop: StopSignals | None = None,
 ) -> int | None:
     """Pass rows to a sink until there are ``count`` of them, or until a signal.
 
@@ -289,7 +268,7 @@ def watch(
             return
         from nervix_ffi.cli._file_writer import FileWriter  # Imports pyarrow, which is slow.
 
-        with _StopSignals() as stop, subscribe() as rows:
+        with StopSignals() as stop, subscribe() as rows:
             stop.forceable = path is None or (Path(path).exists() and not Path(path).is_file())
             _warn_about_redaction(rows.schema)
             with FileWriter(path, file_format, rows.schema, redacted=True) as writer:

@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from nervix_ffi import Delivery
 from nervix_ffi.cli._app import nervix
-from nervix_ffi.cli._common import INTERRUPTED, UNKNOWN
+from nervix_ffi.cli._common import INTERRUPTED, UNKNOWN, UNREACHABLE
+from nervix_ffi.cli._file_writer import FileWriter
 from nervix_ffi.testing import LoopbackNode
 
 
@@ -66,6 +68,45 @@ def test_timeout_ends_an_unanswered_command(node: LoopbackNode) -> None:
     node.control("drop_reply", kind="CommandRequest", count=1000)
     result = invoke(node, "-d", "shop", "--timeout", "3", "-c", "STOP;")
     assert (result.exit_code, "--reference" in result.stderr) == (UNKNOWN, True)
+
+
+def test_slow_connect_is_reported(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nervix_ffi.cli._common.QUIET_CONNECT_S", 0)
+    node.control("auth", answer="unavailable", count=1000)
+    result = invoke(node, "doctor", "--timeout", "1")
+    assert (result.exit_code, "Still connecting" in result.stderr) == (UNREACHABLE, True)
+
+
+@pytest.mark.parametrize(
+    ("options", "signals", "status", "files"),
+    [
+        ((), 1, 0, 1),
+        (("-n", "1"), 1, 0, 1),
+        (("-n", "2"), 1, INTERRUPTED, 1),
+        ((), 2, INTERRUPTED, 0),
+    ],
+)
+def test_consume_finishes_its_delivery_after_a_signal(
+    node: LoopbackNode,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    options: tuple[str, ...],
+    signals: int,
+    status: int,
+    files: int,
+) -> None:
+    add = FileWriter.add
+
+    def interrupted_add(writer: FileWriter, delivery: Delivery) -> None:
+        for _ in range(signals):
+            signal.raise_signal(signal.SIGTERM)
+        add(writer, delivery)
+
+    monkeypatch.setattr(FileWriter, "add", interrupted_add)
+    with node.connect() as session, session.open_producer("till") as till:
+        till.send([{"item": "lamp", "cents": 2000}])
+    result = invoke(node, "consume", "ledger", "-o", str(tmp_path), *options)
+    assert (result.exit_code, len(list(tmp_path.iterdir()))) == (status, files)
 
 
 def test_piped_backup_fills_a_new_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
