@@ -10,6 +10,7 @@ use std::task::{ready, Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::locks::lock;
+use crate::tls;
 use crate::transport::Stream;
 
 /// The buffer is written once it holds this much.
@@ -83,7 +84,9 @@ impl AsyncRead for Coalescing {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut lock(&self.0).stream).poll_read(cx, buffer)
+        let read = Pin::new(&mut lock(&self.0).stream).poll_read(cx, buffer);
+        // The h2 crate keeps only the text of an error.
+        read.map_err(tls::reword)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -159,8 +159,19 @@ fn config(roots: RootCertStore) -> Result<ClientConfig, String> {
     Ok(config)
 }
 
-/// Describes a handshake failure and how to fix it.
-pub(crate) fn describe(error: &std::io::Error, ca_file: Option<&CaFile>) -> String {
+/// Replaces the text of a TLS error after the handshake. Other errors are returned unchanged.
+pub(crate) fn reword(error: io::Error) -> io::Error {
+    let text = match error.get_ref() {
+        Some(inner) if inner.is::<rustls::Error>() => describe(&error, None),
+        // A missing close_notify. HTTP/2 detects truncation itself.
+        _ if error.kind() == io::ErrorKind::UnexpectedEof => "the connection was closed".to_owned(),
+        _ => return error,
+    };
+    io::Error::new(error.kind(), text)
+}
+
+/// Describes a TLS failure and how to fix it.
+pub(crate) fn describe(error: &io::Error, ca_file: Option<&CaFile>) -> String {
     use rustls::Error as Tls;
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
     let text = match cause {
@@ -173,6 +184,9 @@ pub(crate) fn describe(error: &std::io::Error, ca_file: Option<&CaFile>) -> Stri
         }
         Some(Tls::AlertReceived(rustls::AlertDescription::NoApplicationProtocol)) => {
             NO_HTTP2.to_owned()
+        }
+        Some(Tls::AlertReceived(rustls::AlertDescription::CertificateRequired)) => {
+            "the server requires a client certificate, which is not supported".to_owned()
         }
         Some(Tls::AlertReceived(alert)) => format!("the server refused: {}", in_words(alert)),
         Some(Tls::PeerIncompatible(why)) => {

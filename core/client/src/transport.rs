@@ -101,7 +101,10 @@ pub(crate) async fn connect(
 ) -> Result<(Box<dyn Stream>, ReadCounter), String> {
     let stream = TcpStream::connect(address)
         .await
-        .map_err(|error| format!("{error}; check that a node listens there"))?;
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::ConnectionRefused => format!("{error}; check that a node listens there"),
+            _ => error.to_string(),
+        })?;
     // Best effort: Nagle's algorithm only adds latency.
     let _ = stream.set_nodelay(true);
     let stream = Socket {

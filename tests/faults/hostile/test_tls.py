@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 import socket
+import ssl
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -376,6 +378,41 @@ def test_port_with_other_protocol(scheme: str, ca: CertificateAuthority) -> None
             # Neither a request nor credentials were sent.
             received = greeted.result()
             assert scheme == "https" or len(received) < 128, received
+
+
+@pytest.mark.rule("T-2")
+@pytest.mark.parametrize(
+    ("verify_mode", "record", "reason"),
+    [
+        (ssl.CERT_REQUIRED, b"", "requires a client certificate"),
+        (ssl.CERT_NONE, b"\x17\x03\x03\xff\xff", "TLS failed: invalid message"),
+        (ssl.CERT_NONE, b"", "the connection was closed"),
+    ],
+)
+def test_failure_after_handshake_is_explained(
+    ca: CertificateAuthority, verify_mode: ssl.VerifyMode, record: bytes, reason: str
+) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*ca.issue("127.0.0.1"))
+    context.set_alpn_protocols(["h2"])
+    context.verify_mode = verify_mode
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def serve() -> None:
+            with listener.accept()[0] as peer:
+                with suppress(ssl.SSLError):
+                    context.wrap_socket(peer.dup(), server_side=True).close()
+                peer.sendall(record)
+                peer.shutdown(socket.SHUT_WR)
+                with suppress(ConnectionError):
+                    while peer.recv(65536):  # Unread bytes would cause a reset.
+                        pass
+
+        served = BackgroundCall(serve)
+        uri = f"https://127.0.0.1:{listener.getsockname()[1]}"
+        with pytest.raises(nervix_ffi.ConnectError, match=reason):
+            nervix_ffi.connect(uri, ca_file=ca.file, timeout=TIMEOUT_S)
+        served.result()
 
 
 @pytest.mark.rule("T-8", "D-4")
