@@ -13,7 +13,7 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::execution::{Attempts, Execution, Failure};
+use super::execution::{Execution, Failure};
 use super::outcomes::local;
 use super::queue::Run;
 use super::{CommandContext, Commands, ConnectionChange, TRANSACTION_CLEANUP_CALL};
@@ -28,6 +28,8 @@ use crate::time::Instant;
 
 /// Attempts to revert an abandoned transaction. A REVERT can fail because its position is stale.
 const MAX_REVERTS: u8 = 3;
+
+const NEVER_BEGAN: &str = "the transaction was abandoned before it began";
 
 /// A transaction that this session began.
 #[derive(Debug)]
@@ -113,9 +115,8 @@ impl Commands {
             {
                 active.abandoned = Some(entropy);
             }
-        } else if execution.attempts == Attempts::Unsent {
-            let message = "nothing was sent, as the transaction was abandoned before it began";
-            self.fail(cx, begin, Failure::local(message));
+        } else if !execution.attempts.may_have_run() {
+            self.fail(cx, begin, Failure::local(NEVER_BEGAN));
         } else if !execution.malformed && !self.abandoned_begins.contains(&begin) {
             self.abandoned_begins.push_back(begin);
             if let Some(active) = self.transaction.as_mut().filter(|active| active.inferred) {
@@ -153,6 +154,14 @@ impl Commands {
 
     /// Queues the cleanup of an abandoned transaction ahead of unsent commands.
     pub(super) fn end_abandoned(&mut self, cx: &mut CommandContext<'_>) {
+        // A BEGIN that was refused since needs no cleanup, and may be reported as having no effect.
+        let is_refused =
+            |begin: &Execution| begin.outcome.is_none() && !begin.attempts.may_have_run();
+        for begin in self.abandoned_begins.clone() {
+            if self.executions.get(&begin).is_some_and(is_refused) {
+                self.fail(cx, begin, Failure::local(NEVER_BEGAN));
+            }
+        }
         if self.queue.contains_call(TRANSACTION_CLEANUP_CALL) {
             return;
         }

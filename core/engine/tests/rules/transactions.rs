@@ -2070,6 +2070,28 @@ fn abandoned_unsent_begin_is_dropped() {
     harness.sends_nothing(conn);
 }
 
+// rule: X-1, E-3
+#[test]
+fn abandoned_refused_begin_is_not_resent() {
+    for is_in_flight in [false, true] {
+        let (mut harness, conn) = Harness::connected();
+        let (call, begin, reference) = harness.execute("BEGIN;");
+        let (id, _) = harness.expect_command(conn);
+        if is_in_flight {
+            harness.abandon(begin);
+        }
+        harness.reply(conn, id, redirect(&reference, None));
+        if !is_in_flight {
+            harness.abandon(begin);
+        }
+        assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+        harness.advance(5 * SEC);
+        harness.sends_nothing(conn);
+        harness.execute(CREATE);
+        assert_eq!(harness.expect_command(conn).1.query, CREATE);
+    }
+}
+
 // rule: T-6
 #[test]
 fn abandon_does_not_resend_malformed_command() {

@@ -804,6 +804,11 @@ impl World {
             assert_ne!(outcome.disposition, Disposition::Completed);
             return;
         };
+        if outcome.decided_locally && prepared.abandoned {
+            // Every attempt at this BEGIN was refused.
+            assert_eq!(outcome.disposition, Disposition::Failed);
+            return self.assert_no_effect(index);
+        }
         assert!(!outcome.decided_locally);
         assert_eq!(outcome.reference.as_deref(), Some(&*reference));
         assert_eq!(sent_command.query, prepared.query);
