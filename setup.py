@@ -87,7 +87,7 @@ class BuildExtension(build_ext):
         if PREBUILT:
             files = list(Path(PREBUILT).iterdir())
         else:
-            cargo = require(os.environ.get("CARGO", "cargo"), "Rust")
+            cargo = require(os.environ.get("CARGO", "cargo"), "Rust 1.88+ (see rustup.rs)")
             self.prepare_compiler()
             with ThreadPoolExecutor() as pool:  # The extension's one C file can use only one core.
                 extension = pool.submit(self.compile_extension, ext)
@@ -103,12 +103,25 @@ class BuildExtension(build_ext):
         # setuptools itself reports a missing MSVC in one line.
         if self.compiler.compiler_type == "unix":
             require(self.compiler.compiler_so[0], "a C compiler")
+            self.require_python_headers()
             # The interpreter's rpath does not exist on other machines.
             self.compiler.linker_so = [
                 flag
                 for flag in self.compiler.linker_so
                 if not flag.startswith(("-Wl,-rpath", "-Wl,-R"))
             ]
+
+    def require_python_headers(self) -> None:
+        includes = [f"-I{folder}" for folder in self.compiler.include_dirs]
+        command = [*self.compiler.compiler_so, *includes, "-fsyntax-only", "-x", "c", "-"]
+        source = b"#include <Python.h>\n"
+        result = subprocess.run(command, input=source, capture_output=True, check=False)
+        if result.returncode != 0:
+            reason = re.search(r"error: (.*)", result.stderr.decode(errors="replace"))
+            sys.exit(
+                f"error: the C compiler cannot include Python.h ({reason[1] if reason else '?'}); "
+                "install Python's headers, such as python3-dev, then try again."
+            )
 
     def compile_extension(self, ext: Extension) -> None:
         source = Path(self.build_temp) / "_ffi.c"

@@ -14,7 +14,9 @@ from nervix_ffi._util.platform import LIBRARY_FILE
 try:
     from nervix_ffi._ffi import ffi
     from nervix_ffi._ffi import lib as compiled
-except ImportError as error:  # pragma: no cover - only in a source tree that was never built
+except ModuleNotFoundError as error:
+    if error.name != "nervix_ffi._ffi":
+        raise
     raise ImportError(
         f"nervix_ffi is not compiled ({error}): run `pip install -e .` in the source tree, "
         "or start Python elsewhere if you installed a wheel"

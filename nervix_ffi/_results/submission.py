@@ -99,9 +99,12 @@ class SubmissionOutcome:
             getattr(code, "name", f"number {code}") for code in codes if code is not None
         )
         caveat = " (it may have had effects)" if self.failure or self.uncertainty else ""
-        return f"the batch ended {summary}{caveat}" + (
-            f": {printable_text(self.message)}" if self.message else ""
-        )
+        text = f"the batch ended {summary}{caveat}"
+        if self.message:
+            text += f": {printable_text(self.message)}"
+        if self.defect == BatchDefect.MALFORMED:
+            text += "; bytes must be an Arrow IPC stream, so pass other rows as a list of dicts"
+        return text
 
 
 _COMPLETED = SubmissionOutcome(SubmissionResult.COMPLETED)

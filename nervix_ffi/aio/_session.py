@@ -680,7 +680,7 @@ class Session(Uncopyable):
             dropping=dropping,
             sample_rate=sample_rate,
         )
-        execution = self._prepare(statement, domain)
+        execution = self._prepare(statement, self._resolve_domain(domain))
         deadline = Deadline(timeout, cancel)
         try:
             return self.subscription(await execution.run(timeout=timeout, cancel=cancel))
@@ -850,9 +850,8 @@ class Session(Uncopyable):
         domain = self._resolve_domain(domain)
         deadline = Deadline(timeout, cancel)
         ingestor = fold_name(ingestor, "ingestor")
-        fields = (
-            await self._fields("INGESTOR", ingestor, domain, deadline) if fields is None else fields
-        )
+        if fields is None:
+            fields = await self._look_up_fields("INGESTOR", ingestor, domain, deadline)
         try:
             pointer = await Producer._open(
                 self._handle,
@@ -914,9 +913,8 @@ class Session(Uncopyable):
         domain = self._resolve_domain(domain)
         deadline = Deadline(timeout, cancel)
         emitter = fold_name(emitter, "emitter")
-        fields = (
-            await self._fields("EMITTER", emitter, domain, deadline) if fields is None else fields
-        )
+        if fields is None:
+            fields = await self._look_up_fields("EMITTER", emitter, domain, deadline)
         sizes = CONSUMER_BYTES if credit_bytes is None else (credit_bytes,)
         retry_seconds = self._retry_seconds(retry, deadline)
         for size in sizes:
@@ -947,7 +945,7 @@ class Session(Uncopyable):
             return math.inf
         return self._settings.timeouts.get("retry_timeout", DEFAULT_RETRY_TIMEOUT_S)
 
-    async def _fields(self, kind: str, name: str, domain: str, deadline: Deadline) -> str:
+    async def _look_up_fields(self, kind: str, name: str, domain: str, deadline: Deadline) -> str:
         """Look up the current fields of an ingestor or emitter, or raise RejectedError."""
         try:
             reply = await self._show(f"{kind} {identifier(name, kind.lower())}", domain, deadline)

@@ -153,9 +153,10 @@ def _check_header(file: InputFile, columns: list[_Column], warn: Callable[[str],
         )
     if 2 * len(named) < len(columns):
         warn(f"{file.name}: most header cells are empty; if that is a title, pass --skip-lines")
-    elif not fits and named and columns[0].name:  # pandas leaves the name of its index empty.
+    elif any(fits) or (not fits and named and columns[0].name):  # pandas has a nameless index.
+        reason = "part of it looks like data" if fits else "no column shows it"
         warn(
-            f"{file.name}: the first line may not be the header, as no column shows it; "
+            f"{file.name}: the first line may not be the header, as {reason}; "
             "pass --header if it is, --columns if it is a row, or --skip-lines if it is a title"
         )
 

@@ -129,11 +129,11 @@ class Shell:
 
     def run(self) -> None:
         """Read and run statements until the user exits."""
-        path = HISTORY.expanduser()
         try:
+            path = HISTORY.expanduser()
             path.touch(mode=0o600)
             history: History = _History(str(path))
-        except OSError:  # The home directory is not writable.
+        except (OSError, RuntimeError):  # The home directory is not writable, or unknown.
             history = InMemoryHistory()
         prompt: PromptSession[str] = PromptSession(
             history=history,

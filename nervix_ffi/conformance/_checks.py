@@ -45,6 +45,7 @@ class ProbeSettings(dict[str, str]):
             domain=self["DOMAIN"],
             username=self["USERNAME"],
             password=self["PASSWORD"],
+            ca_file=self.get("CA_FILE"),
             timeout=TIMEOUT_S,
         )
 

@@ -45,7 +45,8 @@ def run_scenario(name: str, protocol: str) -> Report:
 def drive_scenario(name: str, node: LoopbackNode, uri: str) -> Report:
     """Yield a probe's report while acting on its cues, and fail at the first unexpected line."""
     expected = (SCENARIOS / f"{name}.report").read_text(encoding="utf-8").splitlines()
-    with closing(PROBES[name](ProbeSettings(SETTINGS, GRPC_URI=uri))) as report:
+    settings = ProbeSettings(SETTINGS, GRPC_URI=uri, CA_FILE="")  # Hides NERVIX_CA_FILE.
+    with closing(PROBES[name](settings)) as report:
         for index, (line, wanted) in enumerate(zip_longest(report, expected)):
             if line is not None:
                 yield line

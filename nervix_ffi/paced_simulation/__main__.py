@@ -32,6 +32,7 @@ from nervix_ffi.paced_simulation._simulation import NEVER, Interval, Simulation
 from nervix_ffi.testing import LoopbackNode
 
 GRAPH = Path(__file__).with_name("paced_simulation.plexus")
+NXSM_GRAPH = GRAPH.with_suffix(".nspl")
 LEDGER = "paced-simulation-ledger.jsonl"
 EFFECTS = "paced-simulation-effects.jsonl"
 
@@ -84,7 +85,8 @@ def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m nervix_ffi.paced_simulation",
         description=__doc__,
-        epilog=f"Without --node, first load this graph into the server:\n  {GRAPH}",
+        epilog=f"Without --node, first load this graph into the server:\n  {GRAPH}\n"
+        f"or, if it speaks the older protocol version nxsm:\n  {NXSM_GRAPH}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
 
@@ -145,7 +147,7 @@ def build_parser() -> argparse.ArgumentParser:
     flag("--replay", "first resubmit the ledger's incomplete readings")
     flag("--follow-generations", "after a STOP, continue with the next START")
     option("--deadline", "time to wait for credit, outcomes or the clock", "10m", parse_duration)
-    parser.set_defaults(consumer_leave_after=NEVER, inspect_every=NEVER)
+    parser.set_defaults(consumer_leave_after=NEVER, inspect_every=NEVER, ca_file=None)
     return parser
 
 
@@ -189,6 +191,7 @@ def main() -> int:
                 options.server = node.uri
                 options.username = "default"
                 options.password = "unused"
+                options.ca_file = ""  # Hides NERVIX_CA_FILE.
             return Simulation(options).run()
     except KeyboardInterrupt:
         print("error: interrupted", file=sys.stderr)

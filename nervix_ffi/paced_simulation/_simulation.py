@@ -157,6 +157,7 @@ class Simulation:
                 domain=options.domain,
                 username=options.username,
                 password=options.password,
+                ca_file=options.ca_file,
                 timeout=TIMEOUT_S,
             ) as self.session,
         ):

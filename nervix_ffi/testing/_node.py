@@ -119,6 +119,8 @@ class LoopbackNode:
         options: Sequence[str] = (),
         timeout: float = 30.0,
     ) -> None:
+        if isinstance(nodes, str | os.PathLike):
+            raise TypeError("the first argument is the number of nodes; pass a graph as load=")
         #: Default arguments of ``connect``.
         self._credentials: dict[str, Any] = (
             {"username": user, "password": password} if password is not None else {}

@@ -13,6 +13,7 @@ import pydantic
 import pytest
 
 import nervix_ffi
+import nervix_ffi.aio
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
 #: The packages whose ``__all__`` is the API. ``test_docs`` checks that the reference covers them.
@@ -130,3 +131,10 @@ def test_error_attributes_are_typed(package: griffe.Module) -> None:
             for name, attribute in error.attributes.items():
                 annotation = attribute.annotation or error.parameters[name].annotation
                 assert "Any" not in str(annotation) or name == "execution", attribute.path
+
+
+@pytest.mark.parametrize("module", [nervix_ffi, nervix_ffi.aio])
+def test_help_takes_no_class_for_a_named_tuple(module: object) -> None:
+    # pydoc lists the private methods of any class that has this attribute.
+    classes = [value for value in vars(module).values() if isinstance(value, type)]
+    assert [cls for cls in classes if hasattr(cls, "_fields") and not issubclass(cls, tuple)] == []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -105,6 +106,15 @@ def test_missing_tool_error(tree: Tree, tmp_path: Path, missing: str) -> None:
     assert len(messages) == 1, process.stdout
     assert environment.get("CC", "cargo") in messages[0]
     assert "Traceback" not in process.stdout
+
+
+@pytest.mark.unix
+def test_missing_headers_are_reported_before_cargo_runs(tree: Tree, tmp_path: Path) -> None:
+    process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".", CC="cc -nostdinc")
+    assert process.returncode != 0
+    assert re.search(r"error: .* Python\.h \(.+\); .* python3-dev", process.stdout), process.stdout
+    assert "Traceback" not in process.stdout
+    assert not tree.log.exists()
 
 
 @pytest.mark.unix

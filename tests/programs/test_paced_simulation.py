@@ -23,13 +23,14 @@ from hypothesis import strategies as st
 
 from nervix_ffi import ClockTick
 from nervix_ffi.paced_simulation import _records
-from nervix_ffi.paced_simulation.__main__ import GRAPH, build_parser, choose_files
+from nervix_ffi.paced_simulation.__main__ import GRAPH, NXSM_GRAPH, build_parser, choose_files
 from nervix_ffi.paced_simulation._records import SetupError
 from nervix_ffi.paced_simulation._report import INGESTOR_KEYS, format_description
 from nervix_ffi.paced_simulation._simulation import Interval, Simulation
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S
 from tests.support.endpoints import override_reply
+from tests.support.plexus import for_protocol
 
 DOMAIN = "paced_simulation"
 
@@ -756,3 +757,15 @@ def test_run_on_official_library(tmp_path: Path, imitation: Path) -> None:
     driver = Driver(tmp_path, "--library", str(imitation), "--ticks", "12", "--inspect-every", "6")
     assert driver.finish() == (0, "")
     assert driver.summary()["effects"] == 36
+
+
+def test_graph_for_the_older_protocol(tmp_path: Path) -> None:
+    assert NXSM_GRAPH.read_text("utf-8") == for_protocol(GRAPH.read_text("utf-8"), "nxsm")
+    with LoopbackNode(load=NXSM_GRAPH, protocol="nxsm") as node:
+        assert Driver(tmp_path, "--ticks", "2", node=node).finish() == (0, "")
+
+
+def test_own_node_ignores_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE", "LOOPBACK_PROTOCOL"):
+        monkeypatch.setenv(f"NERVIX_{name}", "other")
+    assert Driver(tmp_path, "--ticks", "2").finish() == (0, "")

@@ -382,6 +382,7 @@ def test_server_validates_raw_ipc(
     data[:] = bytes(len(data))  # The caller may reuse the buffer.
     outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert (outcome.refusal, outcome.defect) == (SubmissionRefusal.INVALID_BATCH, defect), outcome
+    assert ("a list of dicts" in str(outcome)) == (defect is BatchDefect.MALFORMED)
     again = quick.submit(stream(to_batch(3)), timeout=TIMEOUT_S)
     assert again.result(timeout=TIMEOUT_S).completed
 

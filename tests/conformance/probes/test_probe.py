@@ -145,3 +145,9 @@ def test_missing_setting_is_named(capsys: Capture) -> None:
 @pytest.mark.parametrize("name", ["keys", "lists", "many", "rows"])
 def test_expected_reports_match_independent_reader(name: str) -> None:
     assert golden.report(name) == golden.expected_report(name)
+
+
+def test_own_node_ignores_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE", "LOOPBACK_PROTOCOL"):
+        monkeypatch.setenv(f"NERVIX_{name}", "other")
+    assert main(["--node"]) == 0

@@ -46,7 +46,7 @@ def test_first_line_of_data_is_refused(content: str) -> None:
     assert draft(content, columns=columns)
 
 
-@pytest.mark.parametrize("content", ["id,2023\n1,2", ",a\n0,x", "n\n1"])
+@pytest.mark.parametrize("content", [",a\n0,x", "n\n1"])
 def test_plausible_header_is_accepted(content: str) -> None:
     assert draft(content)[1] == ""
 
@@ -67,6 +67,12 @@ def test_warnings_name_the_option_that_ends_them(content: str, advice: str, opti
 @pytest.mark.parametrize("content", ["a,b\na,x", "a,b", "Ada,London\nBob,Paris", "Title\na;b\n1;2"])
 def test_first_line_above_text_is_accepted_with_a_warning(content: str) -> None:
     assert "may not be the header" in draft(content)[1]
+    assert draft(content, header=True)[1] == ""
+
+
+@pytest.mark.parametrize("content", ["id,2023\n1,2", "17,pump,OFFLINE\n18,pump,3.5"])
+def test_first_line_that_is_partly_data_is_accepted_with_a_warning(content: str) -> None:
+    assert "part of it looks like data" in draft(content)[1]
     assert draft(content, header=True)[1] == ""
 
 

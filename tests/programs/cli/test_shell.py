@@ -6,7 +6,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from prompt_toolkit.application import create_app_session
+from prompt_toolkit.input import create_pipe_input
+from prompt_toolkit.output import DummyOutput
 
+from nervix_ffi.cli import _shell
 from nervix_ffi.testing import LoopbackNode
 from tests.support.terminal import CTRL_C, CTRL_D, TAB, Terminal
 
@@ -131,3 +135,15 @@ def test_history_is_private_and_omits_passwords(shell: Terminal, tmp_path: Path)
     assert "LIST DOMAINS" in history.read_text()
     assert "sesame" not in history.read_text()
     assert history.stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.unix
+def test_starts_without_a_home_folder(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_shell, "HISTORY", Path("~no-such-user/history"))
+    with (
+        node.connect() as session,
+        create_pipe_input() as keys,
+        create_app_session(keys, DummyOutput()),
+    ):
+        keys.send_text(CTRL_D)
+        _shell.Shell(session).run()

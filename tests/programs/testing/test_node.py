@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from datetime import datetime, timezone
 from pathlib import Path
+from typing import Any
 
 import numpy
 import pandas
@@ -307,3 +308,9 @@ def test_password_is_not_in_the_arguments() -> None:
         assert "hunter2" not in repr(node._process.args)
         with pytest.raises(nervix_ffi.ConnectError):
             node.connect(password="wrong")
+
+
+@pytest.mark.parametrize("graph", [SHOP_GRAPH, "shop.plexus"])
+def test_graph_as_first_argument_is_refused(graph: Any) -> None:
+    with pytest.raises(TypeError, match="load="):
+        LoopbackNode(graph)
