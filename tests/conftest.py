@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import platform
 import shutil
 import signal
 import subprocess
@@ -213,6 +214,8 @@ def fake_library(tmp_path_factory: pytest.TempPathFactory, root: Path) -> Path:
 @pytest.fixture(scope="session")
 def imitations(tmp_path_factory: pytest.TempPathFactory) -> dict[int, Path]:
     """Strict imitations of the official library, by generation."""
+    if platform.libc_ver()[0] != "glibc":
+        pytest.skip("needs RTLD_DEEPBIND")
     return build_imitations(tmp_path_factory.mktemp("imitations"))
 
 

@@ -96,7 +96,8 @@ def new_token(deadline: Deadline) -> CData:
         out.address[0] = official.nx_cancel_new()
     else:
         check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
-    _tokens[address_of(out.pointer)] = _Token(deadline)
+    # Without its CancelToken, which would keep an interrupted call and its handle alive.
+    _tokens[address_of(out.pointer)] = _Token(Deadline(seconds, None))
     return out.pointer
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import ctypes
 import importlib
@@ -145,6 +146,16 @@ def test_session_has_one_reader_of_events(nervix: Any, node: LoopbackNode, sessi
     node.publish("sales", ROWS, domain="shop")
     with session.subscription(outcome) as sales:
         assert next(sales.rows()) == ROWS[0]
+
+
+def test_greenlets_cannot_read_in_the_background(
+    session: Any, nervix: Any, monkeypatch: Any
+) -> None:
+    start = _thread.start_new_thread
+    monkeypatch.setattr(_thread, "start_new_thread", lambda *arguments: start(*arguments))
+    for call in (session.attach_clock, lambda: session.subscribe("sales")):
+        with pytest.raises(nervix.UnsupportedError, match="gevent"):
+            call()
 
 
 def test_subscription_continues_after_overflow(
