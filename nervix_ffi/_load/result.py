@@ -215,8 +215,14 @@ class LoadRecord:
         self._resending: list[RowRange] = []
         #: Its other ranges, by their first row.
         self._kept: dict[int, RowRange] = {}
+        #: The kept ranges that the caller wanted to resend, although T-6 forbids it.
+        self._withheld: list[RowRange] = []
         for rows in resume.ranges:
-            if rows._status in ("not_admitted", *resend):
+            is_wanted = rows._status in ("not_admitted", *resend)
+            if is_wanted and rows.outcome and rows.outcome.malformed:
+                self._withheld.append(rows)
+                self._kept[rows.first] = rows
+            elif is_wanted:
                 self._resending.append(rows)
             elif rows.count:
                 self._kept[rows.first] = rows
@@ -259,8 +265,8 @@ class LoadRecord:
             )
 
     def failures(self) -> list[SubmissionOutcome]:
-        """Return the outcomes of this load's batches that were not completed, in source order."""
-        outcomes = (rows.outcome for rows in _merge(self._sent.values()))
+        """Return the outcomes of the batches that this load failed to complete, in source order."""
+        outcomes = (rows.outcome for rows in _merge([*self._sent.values(), *self._withheld]))
         return [outcome for outcome in outcomes if outcome and not outcome.completed]
 
     def result(self, position: int, *, interrupted: bool = False) -> LoadResult:

@@ -220,7 +220,8 @@ class Producer(Endpoint):
             resume: The result of an earlier load of the same rows in the same order. Only rows
                 that were never admitted are sent.
             resend: With ``resume``, also send the ``"failed"`` or ``"unknown"`` ranges. This can
-                repeat their effects (Client manual, P-5).
+                repeat their effects (Client manual, P-5). A range with ``outcome.malformed`` is
+                never resent, and fails again (T-6).
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert columns of other types, if no value changes.
             check: If false, return the result instead of raising BatchFailed.

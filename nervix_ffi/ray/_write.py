@@ -89,7 +89,8 @@ def write(
         ingestor: The ingestor's name.
         server: One or several servers, or a URL, as in `connect`. Tasks spread over them.
         fields: The fields that the ingestor must have. By default the driver looks them up.
-        idempotent: Resend rows whose outcome is unknown. The graph must tolerate duplicates.
+        idempotent: Resend rows whose outcome is unknown, unless it is `malformed`. The graph must
+            tolerate duplicates.
         unprocessed_path: An empty folder or URL that every worker can write to. Rows that were not
             completed are saved as Parquet under `not_admitted/`, `failed/` and `unknown/`. After
             an error, the job then continues without sending, to save the remaining rows.

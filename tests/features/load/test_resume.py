@@ -81,6 +81,18 @@ def test_resume_sends_only_rows_never_admitted(node, monkeypatch, each_api, erro
         assert received["id"].to_pylist() == [0, 1, 8, 9, 2, 3, 4, 5]
 
 
+@pytest.mark.rule("T-6")
+def test_malformed_frame_is_not_resent(node):
+    with connect(node) as session, session.open_producer("quick") as producer:
+        node.control("cut", how="status", code=13, direction="in", kind=SUBMIT, when="before")
+        first = producer.load(TABLES[:1], check=False)
+        with pytest.raises(nervix_ffi.OutcomeUnknown) as caught:
+            producer.load(TABLES, resume=first, resend=["unknown"])
+        result = caught.value.load_result
+        assert (result.rows, result.unknown_ranges) == (8, first.unknown_ranges)
+        assert producer.load(TABLES, resume=result) == result
+
+
 @pytest.mark.parametrize("sent", [True, False])
 def test_interrupted_load_result_is_final(node, monkeypatch, sent):
     cancel = nervix_ffi.CancelToken()

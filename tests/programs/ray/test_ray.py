@@ -124,6 +124,20 @@ def test_idempotent_write_resends_one_slice(
     assert shop.arrived() == sorted(IDS + IDS[1000:1500])
 
 
+@pytest.mark.rule("T-6")
+@pytest.mark.parametrize("status", [11, 13, 14])
+def test_idempotent_write_resends_no_malformed_frame(shop: Shop, write: Any, status: int) -> None:
+    cut = {"direction": "in", "kind": "SubmitBatchRequest", "when": "before"}
+    shop.node.control("cut", how="status", code=status, **cut)
+    sales = Local(make_sales(IDS))
+    if status == 14:
+        assert write(sales, idempotent=True) == RowCounts(4000)
+    else:
+        counts = incomplete(write, sales, idempotent=True).counts
+        assert counts == RowCounts(4000 - counts.unknown, unknown=counts.unknown)
+        assert shop.arrived() == IDS[counts.unknown :]
+
+
 @pytest.mark.parametrize("rest", [IDS[:499:-1], IDS[:3500:-1]], ids=["reordered", "fewer"])
 def test_retry_with_other_rows_sends_none_of_them(
     shop: Shop, write: Any, monkeypatch: pytest.MonkeyPatch, rest: list[int]
