@@ -92,9 +92,13 @@ class BoxOffice:
         hold_id = uuid.uuid4().hex
         self.sql("INSERT INTO holds (id, seat) VALUES (?, ?)", hold_id, seat)
         row = {"id": hold_id, "seat": seat, "price": price}
-        self.journal.submit(
-            self.producer, [row], kind="hold", note=hold_id, timeout=0
-        )
+        try:
+            self.journal.submit(
+                self.producer, [row], kind="hold", note=hold_id, timeout=0
+            )
+        except nervix_ffi.Error:
+            self.free(hold_id, "the journal did not take it")
+            raise
 
     def free(self, hold_id: str, why: str) -> None:
         """Free a seat if this hold still has it. This can be repeated."""

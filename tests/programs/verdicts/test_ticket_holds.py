@@ -35,6 +35,13 @@ def test_output() -> None:
     ]
 
 
+def test_hold_that_is_not_journalled_is_freed_at_once(node: LoopbackNode, tmp_path: Path) -> None:
+    with node.connect() as session, closing(BoxOffice(session, tmp_path)) as office:
+        with pytest.raises(nervix_ffi.InvalidArgumentError):
+            office.hold("A1", None)
+        assert office.sql("SELECT seat FROM holds") == []
+
+
 def test_repeated_refusal_keeps_the_next_hold(node: LoopbackNode, tmp_path: Path) -> None:
     with node.connect() as session, closing(BoxOffice(session, tmp_path)) as office:
         node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when="before")
