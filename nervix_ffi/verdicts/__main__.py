@@ -13,6 +13,7 @@ _MAX_LISTED = 20
 _TITLES = {
     "undetermined": "may have been accepted: check, then call journal.resolve",
     "unfinished": "not compensated: compensate manually, then call journal.mark_compensated",
+    "compensating": "being compensated, or cut short if the process has exited",
     "waiting": "queued",
     "sent": "in flight",
 }
@@ -40,7 +41,7 @@ def main() -> None:
 def _print_record(record: Record) -> None:
     written = record.written_at.to_datetime().astimezone().isoformat(" ", "seconds")
     columns = record.batch_id, written, record.destination, record.kind, record.note
-    print(one_line("  " + "  ".join(columns)))
+    print(one_line("  " + "  ".join(map(str, columns))))
     if record.code:
         print(one_line(f"    {record.code}: {record.reason}"))
 

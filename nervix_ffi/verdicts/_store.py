@@ -120,11 +120,11 @@ def _read_record(row: tuple[Any, ...]) -> Record:
 
 
 def read_summary(path: str, limit: int) -> tuple[dict[str, int], dict[str, list[Record]]]:
-    """Read a journal without changing or creating any file.
+    """Read a journal without changing it or its log.
 
     Returns:
         The number of writes in each state, and the oldest ``limit`` writes that are undetermined,
-        unfinished, waiting and sent.
+        unfinished, compensating, waiting and sent.
     """
     file = Path(os.path.realpath(path))
     # With mode=ro alone, SQLite would create a log for a closed journal, and leave it behind.
@@ -132,6 +132,7 @@ def read_summary(path: str, limit: int) -> tuple[dict[str, int], dict[str, list[
     unresolved = {
         "undetermined": "state = 'undetermined'",
         "unfinished": UNFINISHED,
+        "compensating": "state = 'rejected' AND compensation NOT IN ('done', 'unfinished')",
         "waiting": "state = 'waiting'",
         "sent": "state = 'sent'",
     }
@@ -146,12 +147,14 @@ def read_summary(path: str, limit: int) -> tuple[dict[str, int], dict[str, list[
                 rows = db.execute(f"{query} ORDER BY number LIMIT ?", [limit])
                 oldest[name] = [_read_record(row) for row in rows]
             return counts, oldest
-    except sqlite3.Error as error:
+    except (sqlite3.Error, TypeError, ValueError) as error:  # Damage can be in names and values.
         raise JournalError(f"the journal {path} cannot be read: {error}") from error
 
 
 def _check_version(db: sqlite3.Connection, path: str) -> None:
-    if db.execute("PRAGMA user_version").fetchall() != [(_VERSION,)]:
+    # Other applications number their schemas too.
+    tables = db.execute("SELECT name FROM sqlite_master WHERE name IN ('writes', 'processes')")
+    if len(tables.fetchall()) != 2 or db.execute("PRAGMA user_version").fetchall() != [(_VERSION,)]:
         raise JournalError(f"{path} is not a journal of this version of nervix-ffi")
 
 
@@ -266,7 +269,7 @@ class JournalFile:
                     )
                     self._db.execute("PRAGMA synchronous = FULL")
                 return function(self._db)
-        except sqlite3.Error as error:
+        except (sqlite3.Error, UnicodeDecodeError) as error:  # SQLite quotes a damaged schema.
             raise JournalError(f"the journal {self.path} cannot be used: {error}") from error
 
     def _execute(self, sql: str, **params: object) -> list[Any]:

@@ -124,7 +124,8 @@ def test_interrupted_compensation_is_logged(
         journal.add_compensation("", calls.append)
         eventually(journal.unfinished)
         (write,) = journal.unfinished()
-    (logged,) = [record for record in caplog.records if write.batch_id in record.message]
+    text = f"the compensation of write {write.batch_id} was cut short"
+    (logged,) = [record for record in caplog.records if text in record.getMessage()]
     assert (logged.levelname, calls) == ("WARNING", [])
     WriteJournal(path).close()
     assert "1 unfinished" in caplog.text

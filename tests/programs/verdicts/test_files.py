@@ -25,6 +25,15 @@ from tests.support import TIMEOUT_S, BackgroundCall, eventually, full_disk, wait
 from tests.support.endpoints import override_reply, rows
 from tests.support.programs import run_python
 
+COLUMNS = {
+    "batch_id": "a",
+    "destination": "",
+    "kind": "",
+    "note": b"seat A1",
+    "data": "",
+    "idempotent": False,
+}
+
 
 @pytest.mark.unix
 def test_full_disk_refuses_write(
@@ -79,13 +88,16 @@ def test_other_version_is_left_untouched(path: Path, version: int) -> None:
     assert path.read_bytes() == before
 
 
-def test_foreign_database_is_refused(path: Path) -> None:
-    db = sqlite3.connect(path)
-    db.execute("CREATE TABLE customers (name TEXT)")
-    db.close()
+@pytest.mark.parametrize("version", [0, 2])
+def test_foreign_database_is_left_untouched(path: Path, version: int) -> None:
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript(f"CREATE TABLE customers (name TEXT); PRAGMA user_version = {version}")
+    before = path.read_bytes(), path.stat().st_mode
     with pytest.raises(JournalError, match=path.name) as caught:
         WriteJournal(path)
     assert caught.value.__cause__ is None
+    assert (path.read_bytes(), path.stat().st_mode) == before
+    assert list(path.parent.iterdir()) == [path]
 
 
 def test_opening_waits_for_the_lock_that_enables_wal(
@@ -119,8 +131,8 @@ def test_no_full_table_scans(
     journal.deadlines_enforced = True
     journal.on_rejected(lambda _: None)
     journal.add_compensation("hold", lambda _: None)
-    assert journal._file._db is not None
-    journal._file._db.set_trace_callback(seen.add)
+    # With the mutex, or this could deadlock with a traced statement of the journal's threads.
+    journal._file._with_db(lambda db: db.set_trace_callback(seen.add))
     journal._housekeeping()
     override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
     rejection(journal.submit(quick, rows(1), kind="hold"))
@@ -131,9 +143,9 @@ def test_no_full_table_scans(
     eventually(
         lambda: not journal.pending() and not journal.undetermined() and not journal.unfinished()
     )
-    journal._file._db.set_trace_callback(None)
+    journal._file._with_db(lambda db: db.set_trace_callback(None))
     plans = {
-        statement: str(journal._file._db.execute(f"EXPLAIN QUERY PLAN {statement}").fetchall())
+        statement: str(journal._file._execute(f"EXPLAIN QUERY PLAN {statement}"))
         for statement in seen
         if statement.startswith(("SELECT", "UPDATE")) and " writes " in statement
     }
@@ -177,7 +189,7 @@ def list_journal(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert {file: file.read_bytes() for file in path.parent.iterdir()} == before
 
 
-@pytest.mark.parametrize("content", ["empty", "text", "database", "truncated"])
+@pytest.mark.parametrize("content", ["empty", "text", "database", "truncated", "schema", "value"])
 def test_cli_refuses_other_files(path: Path, monkeypatch: pytest.MonkeyPatch, content: str) -> None:
     path.write_text("not a journal\n" * (content == "text"))
     if content == "database":
@@ -186,6 +198,14 @@ def test_cli_refuses_other_files(path: Path, monkeypatch: pytest.MonkeyPatch, co
     if content == "truncated":
         WriteJournal(path).close()
         path.write_bytes(path.read_bytes()[:5000])
+    if content == "schema":
+        WriteJournal(path).close()
+        path.write_bytes(path.read_bytes().replace(b"CREATE INDEX", b"CREATE INDE\xff"))
+        with pytest.raises(JournalError):
+            WriteJournal(path)
+    if content == "value":
+        with closing(_store.JournalFile(path)) as file:
+            file.add(**COLUMNS, expires_at="soon")
     with pytest.raises(SystemExit, match=rf"\A.*{path.name}.*\Z"):
         list_journal(path, monkeypatch)
 
@@ -207,6 +227,19 @@ def test_cli_lists_the_oldest_writes(
     summary, *lines = capsys.readouterr().out.splitlines()
     assert summary == (f"{count} waiting" if count else "no writes")
     assert [line.split()[0] for line in lines[2:]] == ids[:20] + ["and"] * (count > 20)
+
+
+@pytest.mark.parametrize("compensation", ["a dead process", "unfinished", "done"])
+def test_cli_lists_compensations_that_did_not_finish(
+    path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    compensation: str,
+) -> None:
+    with closing(_store.JournalFile(path)) as file:
+        file.add(**COLUMNS, state="rejected", compensation=compensation)
+    list_journal(path, monkeypatch)
+    assert ("seat A1" in capsys.readouterr().out) is (compensation != "done")
 
 
 def test_every_commit_is_synced(journal: WriteJournal) -> None:
@@ -238,7 +271,7 @@ def test_commit_wakes_waiters_at_once(path: Path, monkeypatch: pytest.MonkeyPatc
 
         waiting = BackgroundCall(lambda: file.until(is_written))
         assert checked.wait(TIMEOUT_S)
-        file.add(batch_id="a", destination="", kind="", note="", data="", idempotent=False)
+        file.add(**COLUMNS)
         assert waiting.result()
 
 
@@ -253,7 +286,8 @@ def test_each_new_error_is_logged_once(
     monkeypatch.setattr(_journal, "time", Mock(wraps=time, sleep=pauses))
     for message in "bbca":
         journal._attempt(Mock(side_effect=OSError(message)))
-    assert [str(record.exc_info[1]) for record in caplog.records if record.exc_info] == list("bca")
+    logged = [record.exc_info for record in caplog.records if "will retry" in record.getMessage()]
+    assert [str(info[1]) for info in logged if info] == list("bca")
     assert pauses.call_count == 4
 
 
