@@ -31,6 +31,7 @@ LOAD_WARNING_INTERVAL_S = 10.0
 async def load(
     producer: Producer,
     source: object,
+    *,
     skip: int,
     resume: LoadResult | None,
     resend: Resend,

@@ -117,7 +117,9 @@ def _read_timezone(name: str) -> int | str | None:
     if name == "UTC":
         return None
     if offset := re.fullmatch(r"(?:UTC)?([+-])([01]\d|2[0-3]):([0-5]\d)", name):
-        return int(f"{offset[1]}60") * (int(offset[2]) * 60 + int(offset[3]))
+        sign, hours, minutes = offset.groups()
+        seconds = int(hours) * 3600 + int(minutes) * 60
+        return -seconds if sign == "-" else seconds
     import zoneinfo
     from importlib.resources import files
     from pathlib import Path

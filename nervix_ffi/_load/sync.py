@@ -32,6 +32,7 @@ LOAD_WARNING_INTERVAL_S = 10.0
 def load(
     producer: Producer,
     source: object,
+    *,
     skip: int,
     resume: LoadResult | None,
     resend: Resend,

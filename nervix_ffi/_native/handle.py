@@ -45,6 +45,11 @@ class Handle:
         """Whether ``close`` was called."""
         return self._pointer is None
 
+    def require_open(self) -> None:
+        """Raise ClosedError after ``close``."""
+        if self._pointer is None:
+            raise ClosedError(f"the {self.label} was closed")
+
     def read_log(self) -> None:
         """Forward the session's new log records."""
         log = self.log

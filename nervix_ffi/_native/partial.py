@@ -21,6 +21,14 @@ def partial_result(cls: type[T], known: dict[str, Any]) -> T:
     return result
 
 
+def replace_fields(result: T, **changes: Any) -> T:
+    """Like ``dataclasses.replace``, but a partial result stays partial."""
+    values = vars(result) | changes
+    if isinstance(result, _Partial):
+        return partial_result(type(result).__bases__[1], values)
+    return type(result)(**values)
+
+
 def reported(result: object, name: str) -> Any:
     """Return a field that the caller can do without, or None if it is not reported."""
     return vars(result).get(name)

@@ -23,12 +23,7 @@ from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
-from nervix_ffi._results.submission import (
-    FailedRows,
-    RowCounts,
-    SubmissionOutcome,
-    read_submission,
-)
+from nervix_ffi._results.submission import FailedRows, RowCounts, SubmissionOutcome, read_submission
 from nervix_ffi.errors import DeadlineError, Error
 
 if TYPE_CHECKING:
@@ -132,14 +127,14 @@ class Scope(Protocol):
     def begin_flush(self, *, closes: bool = False) -> Flush:
         """End the linger time, and create a flush. It ``closes`` writers to all other rows."""
 
-    def is_delivering(self) -> bool:
+    def is_dispatching(self) -> bool:
         """Return whether the caller runs inside a writer's callback or warning."""
 
-    def deliver(self) -> None:
+    def dispatch(self) -> None:
         """Run the callbacks and warnings that are due."""
 
     def watch(self) -> None:
-        """Deliver between the user's calls too. Only an event loop can."""
+        """Dispatch between the user's calls too. Only an event loop can."""
 
 
 class WriterScope(Scope, Protocol):
@@ -149,7 +144,7 @@ class WriterScope(Scope, Protocol):
         """Fail every row that has no outcome, and refuse further ones."""
 
     def release(self) -> bool:
-        """Give up, and warn about what is left. Return whether all failures were delivered."""
+        """Give up, and warn about what is left. Return whether all failures were dispatched."""
 
     def report(self, event: str) -> None:
         """If rows are pending or have failed unreported, give up and warn."""
@@ -163,7 +158,7 @@ class Ledger:
         #: The session's log, until the producer is closed.
         self.log = producer.log
         self.pointer = self._open(producer.pointer)
-        #: The open writers, and closed ones with undelivered failures, by ID.
+        #: The open writers, and closed ones with undispatched failures, by ID.
         self.writers: dict[int, WriterScope] = {}
         self._pid = os.getpid()
 
@@ -207,20 +202,20 @@ class Ledger:
         """Return a handle for ``wait``. Closing the producer does not close it."""
         return Handle("producer", target.pointer, self.log)
 
-    def is_delivering(self) -> bool:
+    def is_dispatching(self) -> bool:
         """Return whether the caller runs inside a writer's callback or warning."""
-        return any(writer.is_delivering() for writer in self.writers.copy().values())
+        return any(writer.is_dispatching() for writer in self.writers.copy().values())
 
-    def deliver(self) -> None:
+    def dispatch(self) -> None:
         """Run the callbacks and warnings that are due. Idle writers cost nothing."""
         self._read_log()
         failing = 0
         while self.writers and (failing := lib.nxx_ledger_failing(self.pointer, failing)):
             if (writer := self.writers.get(failing)) is not None:
-                writer.deliver()
+                writer.dispatch()
 
     def watch(self) -> None:
-        """Have the running event loop, if any, deliver the writers' failures."""
+        """Have the running event loop, if any, dispatch the writers' failures."""
         for writer in self.writers.copy().values():
             writer.watch()
 
@@ -238,7 +233,7 @@ class Ledger:
         """Block until every batch has its outcome, and those that callbacks submit too."""
         for _ in range(2):
             flush = self.begin_flush()
-            wait(self.handle(flush), flush.wait_function, deadline, TOKEN, between=self.deliver)
+            wait(self.handle(flush), flush.wait_function, deadline, TOKEN, between=self.dispatch)
 
     def report(self, event: str) -> None:
         """Warn about every row and batch that is not known to be completed, if there is one."""

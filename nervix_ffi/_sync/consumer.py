@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast
 from nervix_ffi._data.arrow import ArrowRows
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
+from nervix_ffi._native import marshal
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import call_with_outputs, check, encode
+from nervix_ffi._native.marshal import call_with_outputs, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
 from nervix_ffi._sync.concurrency import call_handler, check_callback
@@ -403,7 +404,7 @@ class Delivery(ArrowRows, RowContainer):
                 with suppress(Error):  # Without the retry it is redelivered too, only later.
                     self.retry(timeout=EXIT_RETRY_TIMEOUT_S)
             elif self._pipelined and not self._depth:
-                check(lib.nxx_delivery_start_ack(self._handle.pointer))
+                marshal.check(lib.nxx_delivery_start_ack(self._handle.pointer))
             else:
                 self.ack()
         except BaseException as error:
@@ -439,7 +440,7 @@ class Delivery(ArrowRows, RowContainer):
         """
         if self._batch is None:
             out = Owner("nx_batch", lib.nx_batch_release)
-            check(lib.nx_delivery_batch(self._handle.pointer, out.address))
+            marshal.check(lib.nx_delivery_batch(self._handle.pointer, out.address))
             self._batch = Batch(self.consumer.schema, out.pointer)
         return self._batch
 

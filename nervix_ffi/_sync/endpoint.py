@@ -187,7 +187,7 @@ class Endpoint(Uncopyable):
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
-    def _deliver(self) -> None:
+    def _dispatch(self) -> None:
         """Run the callbacks and warnings that are due. Only a producer has any."""
 
     def ensure_open(
@@ -216,7 +216,7 @@ class Endpoint(Uncopyable):
         if self._reopens:
             try:
                 reopen = getattr(lib, f"nxx_{self._kind}_reopen")
-                wait(handle, reopen, deadline, TOKEN, between=self._deliver)
+                wait(handle, reopen, deadline, TOKEN, between=self._dispatch)
             except ReopenRequiredError as final:
                 error = final
             else:

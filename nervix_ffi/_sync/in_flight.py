@@ -126,7 +126,7 @@ class InFlight(Uncopyable, Generic[Tag]):
             ClosedError: This object was closed.
         """
         deadline = Deadline(timeout, cancel)
-        self.producer._deliver()
+        self.producer._dispatch()
         while not (finished := self._take(every=False)):
             if self._closed:
                 raise ClosedError("the InFlight was closed")
@@ -139,7 +139,7 @@ class InFlight(Uncopyable, Generic[Tag]):
         Returns:
             Their tags and outcomes, in the order in which they finished.
         """
-        self.producer._deliver()
+        self.producer._dispatch()
         return self._take(every=True)
 
     def close(

@@ -312,7 +312,7 @@ class Subscription(Stream[Event]):
     def _first_unread(self) -> int:
         """Return the first unread position. Raises ClosedError if the session is closed."""
         self._session.read_log()
-        self._session.pointer  # noqa: B018
+        self._session.require_open()
         return self._cursor.position()
 
     def _peek(self, position: int) -> Event | None:

@@ -1,4 +1,4 @@
-"""Delivery of a writer's failures on the event loop, in the context that created the writer."""
+"""Dispatch of a writer's failures on the event loop, in the context that created the writer."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Reporter(blocking.Reporter):
         if error is not None:  # The writer has ended.
             return
         try:
-            self.deliver()
+            self.dispatch()
         finally:
             self.watch()
 
@@ -67,9 +67,9 @@ class Reporter(blocking.Reporter):
     def _new_context(self) -> Context:
         return self._context.copy()
 
-    def _deliver_next(self) -> None:
+    def _dispatch_next(self) -> None:
         if not self._is_busy() and (_has_running_loop() or shutdown.exit_flush.started):
-            super()._deliver_next()
+            super()._dispatch_next()
 
     def _finish(self, report: FailureReport, result: object) -> None:
         if not inspect.isawaitable(result):

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.packer import RowPacker
-from nervix_ffi._native import shutdown
+from nervix_ffi._native import marshal, shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import IN_HANDLER
-from nervix_ffi._native.marshal import check, require
+from nervix_ffi._native.marshal import require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
 from nervix_ffi._results.submission import (
@@ -25,12 +25,7 @@ from nervix_ffi._results.submission import (
 from nervix_ffi._sync.concurrency import check_callback
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._writer.sync_reporter import Reporter
-from nervix_ffi.errors import (
-    DataError,
-    DeadlineError,
-    InvalidArgumentError,
-    ReopenRequiredError,
-)
+from nervix_ffi.errors import DataError, DeadlineError, InvalidArgumentError, ReopenRequiredError
 
 if TYPE_CHECKING:
     from nervix_ffi._data.models import RowLike
@@ -85,7 +80,7 @@ class Writer(Uncopyable):
         ledger = producer._ledger
         writer = Owner("nxx_writer", lib.nxx_writer_free)
         arguments = producer._handle.pointer, ledger.pointer, *options, writer.address
-        check(lib.nxx_producer_writer(*arguments))
+        marshal.check(lib.nxx_producer_writer(*arguments))
         self.producer = producer
         self._pointer = writer.pointer
         self._packer = RowPacker(producer.schema, {"cast": bool(cast)}, self._pointer)
@@ -164,14 +159,14 @@ class Writer(Uncopyable):
         """
         deadline = Deadline(timeout, cancel)
         reporter = self._reporter
-        before = reporter.delivered
+        before = reporter.dispatched
         try:
-            if reporter.delivered == before:
+            if reporter.dispatched == before:
                 self._wait(reporter.group, lib.nxx_group_wait, deadline, TOKEN)
         except DeadlineError:
             deadline.check_token("no failure has arrived")
-        reporter.deliver()
-        return reporter.delivered - before
+        reporter.dispatch()
+        return reporter.dispatched - before
 
     def flush(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
         """Send the buffered rows now, and wait until every row written so far is reported.
@@ -211,7 +206,7 @@ class Writer(Uncopyable):
         producer = self.producer
         if producer._ledger.is_inherited:  # Its rows belong to the parent process.
             return
-        if self._reporter.is_delivering():  # It would wait for the callback that it runs in.
+        if self._reporter.is_dispatching():  # It would wait for the callback that it runs in.
             self._abort(0)
             return
         try:
@@ -239,7 +234,7 @@ class Writer(Uncopyable):
         reporter.watch()
         cause = reporter.cause()
         if not (cause or IN_HANDLER.get()):
-            reporter.deliver()
+            reporter.dispatch()
         batch = ffi.new("uint64_t *")
         native = Owner("nxx_submission", lib.nxx_submission_free)
         arguments = packed, len(packed), cause, TOKEN, batch, native.address
@@ -257,7 +252,7 @@ class Writer(Uncopyable):
         """Make a native call, and deliver failures while it waits."""
         handle = Handle("writer", pointer, self.producer._ledger.log)
         try:
-            wait(handle, function, deadline, *arguments, between=self._reporter.deliver)
+            wait(handle, function, deadline, *arguments, between=self._reporter.dispatch)
         except ReopenRequiredError as error:  # It is final, so this only adds the reason.
             self.producer._reopen_or_raise(self.producer._handle, error, deadline)
             raise
@@ -340,7 +335,7 @@ class Receipt(Uncopyable):
         writer = self._writer
         while (outcome := self.outcome) is None:
             writer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
-        writer._reporter.deliver()
+        writer._reporter.dispatch()
         if check and not outcome.completed:
             raise batch_error(outcome)
         return outcome

@@ -1,4 +1,4 @@
-"""Delivery of a writer's failures inside the user's calls. ``aio_reporter.py`` adapts it."""
+"""Dispatch of a writer's failures inside the user's calls. ``aio_reporter.py`` adapts it."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Reporter:
         self.key: int = key[0]
         self.group = group.pointer
         #: The number of failures that were taken so far.
-        self.delivered = 0
+        self.dispatched = 0
         self._name = ledger.name
         self._ledger = ledger.pointer  # A cycle with the Ledger would keep the session connected.
         self._writer = writer
@@ -79,7 +79,7 @@ class Reporter:
         """Create a flush of this writer."""
         return Flush(self._ledger, self.group, closes)
 
-    def is_delivering(self) -> bool:
+    def is_dispatching(self) -> bool:
         """Return whether the caller runs inside this writer's callback or warning."""
         return any(report.reporter is self for report in _REPORTS.get())
 
@@ -90,18 +90,18 @@ class Reporter:
                 return report.failure.pointer
         return NULL
 
-    def deliver(self) -> None:
-        """Deliver the failures that have arrived, unless the caller is inside a delivery."""
+    def dispatch(self) -> None:
+        """Dispatch the failures that have arrived, unless the caller is inside a dispatch."""
         untaken, _ = self._count_failures()
-        if untaken and not self.is_delivering():
+        if untaken and not self.is_dispatching():
             was_released = self._is_released
             for _ in range(untaken):
-                self._new_context().run(self._deliver_next)
+                self._new_context().run(self._dispatch_next)
             if self._is_released and not was_released:  # The callback gave up more rows.
-                self.deliver()
+                self.dispatch()
 
     def watch(self) -> None:
-        """Deliver failures between the user's calls too. Only an event loop can."""
+        """Dispatch failures between the user's calls too. Only an event loop can."""
 
     def stats(self) -> WriterStats:
         """Count the rows in each state. After a fork they are the parent's."""
@@ -115,7 +115,7 @@ class Reporter:
             check(lib.nxx_group_close(self.group))
 
     def release(self) -> bool:
-        """Give up, and warn about what is left. Return whether all failures were delivered."""
+        """Give up, and warn about what is left. Return whether all failures were dispatched."""
         self.give_up()
         if not self._is_released:
             self._is_released = True
@@ -131,7 +131,7 @@ class Reporter:
             self.give_up()  # A callback must not leave more rows.
         # Before the exit this is a finalizer or a close, which runs no callbacks.
         if shutdown.exit_flush.started:
-            self.deliver()
+            self.dispatch()
         _, unreported = self._count_failures()
         if unreported:
             self.give_up()  # A log handler must not leave more rows.
@@ -148,12 +148,12 @@ class Reporter:
     def _new_context(self) -> Context:
         return copy_context()
 
-    def _deliver_next(self) -> None:
+    def _dispatch_next(self) -> None:
         report = FailureReport(self)
         _REPORTS.set((*_REPORTS.get(), report))
         try:
             if lib.nxx_writer_take_failure(self._writer, report.failure.address):
-                self.delivered += 1
+                self.dispatched += 1
                 self._handle(report)
         except BaseException:
             report.settle(handled=False)

@@ -19,18 +19,11 @@ from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._writer.aio import Writer
-from nervix_ffi.aio._concurrency import (
-    convert,
-)
+from nervix_ffi.aio._concurrency import convert
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import Admission, EndpointState
-from nervix_ffi.errors import (
-    BatchFailed,
-    ClosedError,
-    Error,
-    ReopenRequiredError,
-)
+from nervix_ffi.errors import BatchFailed, ClosedError, Error, ReopenRequiredError
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -248,16 +241,16 @@ class Producer(Endpoint):
         return await load(
             self,
             source,
-            skip,
-            resume,
-            resend,
-            ordered,
-            cast,
-            check,
-            progress,
-            timeout,
-            cancel,
-            options,
+            skip=skip,
+            resume=resume,
+            resend=resend,
+            ordered=ordered,
+            cast=cast,
+            check=check,
+            progress=progress,
+            timeout=timeout,
+            cancel=cancel,
+            options=options,
         )
 
     async def validate(
@@ -354,7 +347,7 @@ class Producer(Endpoint):
             self._handle.close()
             return
         ledger = self._ledger
-        if ledger.is_delivering():  # It would wait for the callback that it runs in.
+        if ledger.is_dispatching():  # It would wait for the callback that it runs in.
             await self._abort(0)
             return
         try:
@@ -377,7 +370,7 @@ class Producer(Endpoint):
         Returns:
             The batches in flight and the first 100 unreported failures, ordered by identity.
         """
-        self._deliver()
+        self._dispatch()
         return [Submission(self, ticket) for ticket in self._ledger.pending()]
 
     @property
@@ -385,20 +378,20 @@ class Producer(Endpoint):
         """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
         return enum_or_int(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    def _deliver(self) -> None:
+    def _dispatch(self) -> None:
         """Run the callbacks and warnings that are due."""
-        self._ledger.deliver()
+        self._ledger.dispatch()
 
     def _finish_at_exit(self) -> None:
         """Flush work that was added after the exit flush. That flush covers its own callbacks."""
-        if shutdown.exit_flush.started and not self._ledger.is_delivering():
+        if shutdown.exit_flush.started and not self._ledger.is_dispatching():
             shutdown.exit_flush.finish(self._ledger)
 
     async def _wait(self, target: Waitable, deadline: Deadline) -> None:
         """Wait on a ticket or a group. Closing the producer does not end the wait."""
         handle = self._ledger.handle(target)
         limit = shutdown.limit(deadline)
-        await wait(handle, target.wait_function, limit, TOKEN, between=self._deliver)
+        await wait(handle, target.wait_function, limit, TOKEN, between=self._dispatch)
 
     async def _convert(self, data: BatchData | IpcData, cast: bool) -> Batch | IpcData:
         if not is_ipc(data):
@@ -420,7 +413,7 @@ class Producer(Endpoint):
 
     async def _submit(self, ticket: Ticket, data: Batch | IpcData, deadline: Deadline) -> None:
         """Submit a batch or an IPC stream, waiting for credit and reopening if necessary."""
-        self._deliver()
+        self._dispatch()
         deadline = shutdown.limit(deadline)
         if isinstance(data, Batch):
             await self._call(ticket.submit, deadline, data._pointer)
@@ -435,13 +428,13 @@ class Producer(Endpoint):
         while True:
             handle = self._handle
             try:
-                await wait(handle, function, deadline, *arguments, TOKEN, between=self._deliver)
+                await wait(handle, function, deadline, *arguments, TOKEN, between=self._dispatch)
                 return
             except ReopenRequiredError as error:
                 await self._reopen_or_raise(handle, error, deadline)
 
     async def _flush(self, scope: Scope, deadline: Deadline) -> None:
-        if scope.is_delivering():
+        if scope.is_dispatching():
             raise RuntimeError("cannot flush a writer while it delivers a failure")
         self._raise_failures(await self._drain(scope, deadline))
 
@@ -451,9 +444,9 @@ class Producer(Endpoint):
         handle = self._ledger.handle(flush)
         try:
             scope.watch()
-            scope.deliver()
+            scope.dispatch()
             limit = shutdown.limit(deadline)
-            await wait(handle, flush.wait_function, limit, TOKEN, between=scope.deliver)
+            await wait(handle, flush.wait_function, limit, TOKEN, between=scope.dispatch)
         finally:
             handle.log = None  # A traceback must not keep the session connected.
         if closes:  # A callback may have submitted a batch, or a log handler written a row.
@@ -463,7 +456,7 @@ class Producer(Endpoint):
     async def _give_up(self, scope: Scope, keys: list[int], seconds: float) -> None:
         """Flush briefly, then fail and report what is left in the writers with these IDs."""
         writers = list(filter(None, map(self._ledger.writers.get, keys)))
-        can_wait = not scope.is_delivering()
+        can_wait = not scope.is_dispatching()
         try:
             try:
                 if can_wait:
@@ -556,10 +549,6 @@ class Submission(Uncopyable):
         """Return whether the outcome has arrived. Never waits."""
         return self.outcome is not None
 
-    def ignore_failure(self) -> None:
-        """Keep the producer from raising or logging for this batch. ``result`` still reports it."""
-        self._ticket.dismiss()
-
     async def result(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
     ) -> SubmissionOutcome:
@@ -579,7 +568,7 @@ class Submission(Uncopyable):
         """
         try:
             deadline = Deadline(timeout, cancel)
-            self.producer._deliver()
+            self.producer._dispatch()
             while (outcome := self.outcome) is None:
                 await self.producer._wait(self._ticket, deadline)
             if not outcome.completed:

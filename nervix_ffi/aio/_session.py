@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._data.schema import SchemaLike
+from nervix_ffi._native import marshal
 from nervix_ffi._native.atomic import take_all, take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import Notice, logger, open_log
-from nervix_ffi._native.marshal import NULL, check, encode, optional, read_text, require
+from nervix_ffi._native.marshal import NULL, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.settings import Settings, prepare_options, read_settings
 from nervix_ffi._plan.aio import Plan, run_statements
@@ -313,7 +314,7 @@ class Session(Uncopyable):
             return self._last_status | {"connection": "closed"}
         self._handle.read_log()
         out = Owner("nxx_text", lib.nxx_text_free)
-        check(lib.nxx_session_status(self._handle.pointer, out.address))
+        marshal.check(lib.nxx_session_status(self._handle.pointer, out.address))
         status: dict[str, Any] = json.loads(read_text(out))
         status["counts"]["notices_dropped"] = log.notices_dropped if log else 0
         self._last_status = status
@@ -410,7 +411,7 @@ class Session(Uncopyable):
         data = encode(query, "the command")
         options = prepare_options(domain, transaction, reference, position, preview)
         out = Owner("nx_execution", lib.nx_execution_free)
-        check(
+        marshal.check(
             lib.nxx_session_prepare(
                 self._handle.pointer, data, len(data), options, NULL, out.address
             )
@@ -603,7 +604,7 @@ class Session(Uncopyable):
         out = Owner("nxx_text", lib.nxx_text_free)
         # The configured servers may be down while this session has moved to another node.
         servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
-        self._handle.pointer  # noqa: B018 - Raises ClosedError.
+        self._handle.require_open()
         async with await _connect(replace(self._settings, servers=servers), deadline) as other:
             await wait(
                 other._handle,

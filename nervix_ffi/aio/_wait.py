@@ -57,8 +57,9 @@ class _Dispatcher:
                 callback()
 
     def _start_watcher(self, loop: asyncio.AbstractEventLoop) -> None:
-        # Loops have no hook for closing, but they drop their timers then.
-        never_called = partial(int)
+        def never_called() -> None:
+            """Loops have no hook for closing, but they drop their timers then."""
+
         loop.call_later(math.inf, never_called, context=Context())
         finalize(never_called, self.waker.wake, _LOOP_CLOSED).atexit = False
         Thread(target=self._watch, args=[ref(loop)], name="nervix-waker", daemon=True).start()

@@ -12,13 +12,7 @@ from itertools import chain
 from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow
-from nervix_ffi._data.convert import (
-    CoreOptions,
-    Report,
-    convert_arrow,
-    infer_columns,
-    relocate,
-)
+from nervix_ffi._data.convert import CoreOptions, Report, convert_arrow, infer_columns, relocate
 from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._load.batches import BATCH_ROWS
 from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options

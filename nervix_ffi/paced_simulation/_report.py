@@ -7,13 +7,8 @@ from typing import Any
 
 import nervix_ffi
 from nervix_ffi._util import escape_controls
-from nervix_ffi.enums import (
-    ProcessingFailure,
-)
-from nervix_ffi.paced_simulation._records import (
-    format_duration,
-    format_time,
-)
+from nervix_ffi.enums import ProcessingFailure
+from nervix_ffi.paced_simulation._records import format_duration, format_time
 
 #: The counters of the summary line, in order.
 SUMMARY = (

@@ -21,12 +21,7 @@ from itertools import groupby
 from typing import Any, TypeVar
 
 import nervix_ffi
-from nervix_ffi.enums import (
-    ClockEventKind,
-    ClockState,
-    OpenRefusal,
-    ReopenReason,
-)
+from nervix_ffi.enums import ClockEventKind, ClockState, OpenRefusal, ReopenReason
 from nervix_ffi.paced_simulation._records import (
     Effects,
     LedgerFile,

@@ -36,7 +36,6 @@ MODULES = {
 CHANGES = (
     (r"@opens\n *", ""),
     (r"(\._wait import .*)opens, ", r"\1"),
-    (r" *if .*:\n( +)await asyncio\.sleep\(0\).*\n(\1.*\n)*", ""),
     (r" *await asyncio\.sleep\(0\).*\n", ""),
     (r"nervix_ffi\.aio\._wait\b", "nervix_ffi._native.wait"),
     (r"(nervix_ffi\._\w+)\.aio", r"\1.sync"),

@@ -12,6 +12,15 @@ from contextlib import contextmanager
 
 import nervix_ffi
 from nervix_ffi import Consumer, Delivery, Rows, Session
+from nervix_ffi.enums import (
+    BatchDefect,
+    ErrorKind,
+    ProcessingFailure,
+    Settlement,
+    SubmissionRefusal,
+    SubmissionResult,
+    SubmissionUncertainty,
+)
 from tests.support import eventually
 
 URI = "http://fake"
@@ -38,6 +47,17 @@ KINDS = (
     "batch",
     "builder",
 )
+
+Cause = SubmissionRefusal | BatchDefect | ProcessingFailure | SubmissionUncertainty
+RESULTS = {
+    SubmissionRefusal: SubmissionResult.NOT_ADMITTED,
+    BatchDefect: SubmissionResult.NOT_ADMITTED,
+    ProcessingFailure: SubmissionResult.PROCESSING_FAILED,
+    SubmissionUncertainty: SubmissionResult.OUTCOME_UNKNOWN,
+}
+# As in fake_endpoints.c.
+FIRST_DEFECT_CODE = 10
+FIRST_ERROR_CODE = 100
 
 fake = ctypes.CDLL(nervix_ffi.library().path)
 
@@ -76,3 +96,18 @@ def receive_rows(session: Session) -> Rows:
 def deliver(session: Session, consumer: Consumer) -> Delivery:
     session.execute(f"deliver {len(ROWS)}")
     return consumer.next()
+
+
+def resolve(session: Session, identity: int, cause: Cause | None = None) -> None:
+    """Give a submission its outcome: completed, or failed for ``cause``."""
+    result = SubmissionResult.COMPLETED if cause is None else RESULTS[type(cause)]
+    code = 0 if cause is None else cause.value
+    if isinstance(cause, BatchDefect):
+        code += FIRST_DEFECT_CODE
+    session.execute(f"outcome {identity} {result.value} {code}")
+
+
+def answer_settlements(session: Session, answer: Settlement | ErrorKind) -> None:
+    """Choose the result, or the error, of every later settlement."""
+    offset = FIRST_ERROR_CODE if isinstance(answer, ErrorKind) else 0
+    session.execute(f"settle {answer.value + offset}")

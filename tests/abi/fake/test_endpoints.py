@@ -22,13 +22,16 @@ from nervix_ffi.enums import (
     ReopenReason,
     Settlement,
     SubmissionRefusal,
+    SubmissionResult,
     SubmissionUncertainty,
 )
 from tests.abi.fake.support import (
     FIELDS,
     ROWS,
+    answer_settlements,
     deliver,
     fake,
+    resolve,
     signal_when_blocked,
     wait_until_blocked,
 )
@@ -69,16 +72,21 @@ def test_open_errors(session: Session) -> None:
 @pytest.mark.parametrize(
     ("result", "error_class", "attribute", "causes"),
     [
-        (1, errors.NotAdmitted, "refusal", SubmissionRefusal),
-        (1, errors.NotAdmitted, "defect", BatchDefect),
-        (3, errors.ProcessingFailed, "failure", ProcessingFailure),
-        (4, errors.OutcomeUnknown, "uncertainty", SubmissionUncertainty),
+        (SubmissionResult.NOT_ADMITTED, errors.NotAdmitted, "refusal", SubmissionRefusal),
+        (SubmissionResult.NOT_ADMITTED, errors.NotAdmitted, "defect", BatchDefect),
+        (SubmissionResult.PROCESSING_FAILED, errors.ProcessingFailed, "failure", ProcessingFailure),
+        (
+            SubmissionResult.OUTCOME_UNKNOWN,
+            errors.OutcomeUnknown,
+            "uncertainty",
+            SubmissionUncertainty,
+        ),
     ],
 )
 def test_failed_outcomes(
     session: Session,
     producer: Producer,
-    result: int,
+    result: SubmissionResult,
     error_class: type,
     attribute: str,
     causes: Any,
@@ -86,10 +94,8 @@ def test_failed_outcomes(
     for cause in causes:
         if cause is SubmissionRefusal.INVALID_BATCH:
             continue  # Covered by the defects.
-        code = cause.value
         expected = {attribute: cause}
         if attribute == "defect":
-            code += 10
             expected["refusal"] = SubmissionRefusal.INVALID_BATCH
         submission = producer.submit(ROWS)
         assert not submission.done()
@@ -97,7 +103,7 @@ def test_failed_outcomes(
         with pytest.raises(errors.DeadlineError):
             submission.result(timeout=0)
 
-        session.execute(f"outcome {submission.identity} {result} {code}")
+        resolve(session, submission.identity, cause)
         assert submission.done()
         with pytest.raises(error_class, match=cause.name) as caught:
             submission.result()
@@ -118,25 +124,25 @@ def test_submission_holds_credit_until_collected(session: Session, producer: Pro
     with pytest.raises(errors.DeadlineError, match="credit"):
         producer.submit(ROWS, timeout=0.05)
     assert producer.pending() == [first, second]
-    session.execute("outcome 2 2 0")
+    resolve(session, second.identity)
     assert second.result().completed
     assert second.result() is second.result()
     producer.submit(ROWS, timeout=5)
     del first, second
     assert [submission.identity for submission in producer.pending()] == [1, 3]
-    session.execute("outcome 1 2 0")
+    resolve(session, identity=1)
     assert producer.submit(ROWS, timeout=5).identity == 4, "submit collects the oldest outcome"
 
 
 def test_send_waits_for_outcome(session: Session, producer: Producer) -> None:
-    def resolve(identity: int, result: int) -> None:
+    def resolve_once_sent(identity: int, cause: SubmissionRefusal | None = None) -> None:
         eventually(producer.pending)
-        session.execute(f"outcome {identity} {result} 3")
+        resolve(session, identity, cause)
 
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(resolve, 1, 2)
+        pool.submit(resolve_once_sent, 1)
         assert producer.send(ROWS).completed
-        pool.submit(resolve, 2, 1)
+        pool.submit(resolve_once_sent, 2, SubmissionRefusal.BUSY)
         assert producer.send(producer.batch(ROWS), check=False).refusal is SubmissionRefusal.BUSY
     with pytest.raises(errors.DeadlineError) as caught:
         producer.send(ROWS, timeout=0.05)
@@ -174,8 +180,8 @@ def test_error_has_submission_only_if_sent(session: Session, producer: Producer)
     assert pickle.loads(pickle.dumps(caught.value)).submission is None
     with pytest.raises(KeyboardInterrupt), signal_when_blocked():
         second.result()
-    session.execute("outcome 1 1 3")
-    session.execute("outcome 2 2 0")
+    resolve(session, first.identity, SubmissionRefusal.BUSY)
+    resolve(session, second.identity)
     with pytest.raises(errors.NotAdmitted) as caught:
         first.result()
     assert caught.value.submission is first
@@ -215,8 +221,8 @@ def test_reopen_reason(
 
 
 def test_producer_exit_raises_for_failed_batch(session: Session, producer: Producer) -> None:
-    for outcome in ("2 0", "3 1"):
-        session.execute(f"outcome {producer.submit(ROWS).identity} {outcome}")
+    for cause in (None, ProcessingFailure.ACK_TIMED_OUT):
+        resolve(session, producer.submit(ROWS).identity, cause)
     with pytest.raises(errors.ProcessingFailed), producer:
         pass
     assert producer.state is EndpointState.CLOSED
@@ -276,7 +282,7 @@ def test_handled_delivery_does_not_warn(session: Session, consumer: Consumer) ->
 def test_unconfirmed_settlement_raises(
     session: Session, consumer: Consumer, settlement: Settlement
 ) -> None:
-    session.execute(f"settle {settlement.value}")
+    answer_settlements(session, settlement)
     for settle in (Delivery.ack, Delivery.retry, partial(Delivery.reject, reason="invalid")):
         assert settle(deliver(session, consumer), check=False) is settlement
         if settlement is not Settlement.CONFIRMED:
@@ -297,7 +303,7 @@ def test_settlement_errors(session: Session, consumer: Consumer) -> None:
         delivery.ack(timeout=0)
     assert delivery.settlement is None
     for kind in (ErrorKind.UNCERTAIN, ErrorKind.REJECTED):
-        session.execute(f"settle {100 + kind}")
+        answer_settlements(session, kind)
         with pytest.raises(ERROR_CLASSES[kind]):
             delivery.ack()
 
@@ -306,7 +312,7 @@ def test_settlement_errors(session: Session, consumer: Consumer) -> None:
 def test_auto_settlement(session: Session) -> None:
     consumer = session.open_consumer("out", FIELDS)
     for settlement in (Settlement.CONFIRMED, Settlement.STALE_REFERENCE):
-        session.execute(f"settle {settlement.value}")
+        answer_settlements(session, settlement)
         with deliver(session, consumer) as delivery:
             pass
         assert delivery.settlement is settlement
@@ -315,7 +321,7 @@ def test_auto_settlement(session: Session) -> None:
     with pytest.raises(KeyError), deliver(session, consumer) as delivery:
         raise KeyError
     assert delivery.settlement is Settlement.STALE_REFERENCE
-    session.execute(f"settle {100 + ErrorKind.REJECTED}")
+    answer_settlements(session, ErrorKind.REJECTED)
     with pytest.raises(KeyError), deliver(session, consumer):
         raise KeyError
 

@@ -15,6 +15,7 @@ from tests.abi.fake.support import (
     ROWS,
     deliver,
     receive_rows,
+    resolve,
     signal_when_blocked,
     wait_until_blocked,
 )
@@ -60,7 +61,7 @@ def test_endpoints_survive_ctrl_c(
     with deliver(session, consumer) as second:
         assert len(second) == 2
     for submission in submissions:
-        session.execute(f"outcome {submission.identity} 2 0")
+        resolve(session, submission.identity)
         assert submission.result().completed
     assert producer.submit(ROWS).identity == 3
     delivery.ack(check=False)

@@ -140,7 +140,7 @@ def test_next_call_logs_a_failure(
     with session.open_producer("till") as till:
         submission = till.submit(ROWS)
         eventually(lambda: till.send(ROWS) and reports(caplog))
-        submission.ignore_failure()
+        submission.result(check=False)
     assert reports(caplog) == [(1, 0)]
 
 
@@ -154,10 +154,10 @@ def test_failures_beyond_the_first_hundred_are_only_counted(
     eventually(lambda: all(submission.done() for submission in submissions))
     assert till.pending() == submissions[:100]
     for submission in submissions[:110]:
-        submission.ignore_failure()
+        submission.result(check=False)
     assert till.pending() == [], "the producer kept the others"
     with pytest.raises(nervix.errors.ProcessingFailed) as caught:
         till.flush(timeout=TIMEOUT_S)
     assert caught.value.count == 20
-    submissions[-1].ignore_failure()
+    submissions[-1].result(check=False)
     till.close(timeout=TIMEOUT_S)

@@ -212,7 +212,6 @@ CASES: dict[str, Case] = {
     "Producer.writer": lambda w: w.producer.writer(),
     "Submission.done": lambda w: w.submission.done(),
     "Submission.identity": lambda w: w.submission.identity,
-    "Submission.ignore_failure": lambda w: w.submission.ignore_failure(),
     "Submission.outcome": lambda w: w.submission.outcome,
     "Submission.result": lambda w: w.submission.result(),
     "InFlight.close": lambda w: w.in_flight.close(),

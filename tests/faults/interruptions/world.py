@@ -359,7 +359,7 @@ class World:
                 with suppress(nervix_ffi.DeadlineError):
                     cleaner.next(timeout=0.005).ack()
         for submission in submissions:
-            submission.ignore_failure()
+            submission.result(check=False)
 
     def _make_reader(self) -> Iterator[Any]:
         """A consumer whose case returns every delivery that it reads."""

@@ -24,7 +24,7 @@ threads = [threading.Thread(target=read_views) for _ in range(8)]
 for thread in threads:
     thread.start()
 ready.wait()
-handles.submission.ignore_failure()
+handles.submission._ticket.dismiss()
 handles.delivery.close()
 handles.session.close()
 del (
