@@ -43,7 +43,7 @@ def new_row_iterator(address: int, pointer: CData, decode: object, /) -> Iterato
     """See ``iterate_rows``."""
 
 def new_packer(
-    fields: tuple[tuple[str | None, bool, bytes], ...],
+    fields: tuple[tuple[object, bool, bytes], ...],
     positions: _Memo,
     layouts: _Memo,
     readers: _Memo,

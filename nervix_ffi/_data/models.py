@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from enum import Enum
 from functools import lru_cache
@@ -77,6 +77,22 @@ class Hint(NamedTuple):
     type_name: str = ""
 
 
+class Layout(NamedTuple):
+    """What a model sends.
+
+    Attributes:
+        names: The attributes, without those that are always excluded.
+        exclude_if: For some of them, a function that tells whether to leave a value out.
+        may_have_extra: Whether an instance may have values that the model does not declare.
+        declared: All attributes. An extra value with such a name, never validated, is not sent.
+    """
+
+    names: tuple[str, ...]
+    exclude_if: dict[str, Callable[[Any], bool]]
+    may_have_extra: bool
+    declared: frozenset[str]
+
+
 def is_pydantic(model: type) -> bool:
     """Return whether a class is a pydantic model."""
     return hasattr(model, "model_validate") and hasattr(model, "model_fields")
@@ -110,14 +126,21 @@ def _attribute_names(model: Any) -> tuple[str, ...] | None:
 
 
 @lru_cache(maxsize=256)
-def find_layout(model: Any) -> tuple[tuple[str, ...], bool] | None:
-    """Return the attributes that a model sends, and whether an instance may have extra ones."""
+def find_layout(model: Any) -> Layout | None:
+    """Return what a model sends, or None for any other class."""
     names = _attribute_names(model)
     if names is None:
         return None
+    computed = _computed_fields(model)
     included = (name for name in names if name not in excluded_names(model))
-    sent = tuple(sys.intern(str.__str__(name)) for name in (*included, *_computed_fields(model)))
-    return sent, hasattr(model, "__pydantic_extra__")
+    sent = tuple(sys.intern(str.__str__(name)) for name in (*included, *computed))
+    exclude_if = {
+        name: info.exclude_if
+        for name, info in (pydantic_fields(model) | computed).items()
+        if name in sent and getattr(info, "exclude_if", None) is not None
+    }
+    declared = frozenset((*names, *computed))
+    return Layout(sent, exclude_if, hasattr(model, "__pydantic_extra__"), declared)
 
 
 def as_dict(row: Any) -> dict[Any, Any] | None:
@@ -129,12 +152,14 @@ def as_dict(row: Any) -> dict[Any, Any] | None:
     try:
         if layout is None:
             return dict(row) if isinstance(row, Mapping) else None
-        names, may_have_extra = layout
-        values = {name: getattr(row, name) for name in names}
+        values = {name: getattr(row, name) for name in layout.names}
+        for name, is_excluded in layout.exclude_if.items():
+            if is_excluded(values[name]):
+                del values[name]
     except END_OF_ITERATION as error:
         raise DataError(f"{model.__name__} raised {type(error).__name__}") from error
-    if may_have_extra and (extra := getattr(row, "__pydantic_extra__", None)):
-        values.update(extra)
+    if layout.may_have_extra and (extra := getattr(row, "__pydantic_extra__", None)):
+        values |= {key: value for key, value in extra.copy().items() if key not in layout.declared}
     return values
 
 

@@ -58,7 +58,7 @@ class RowPacker:
         fields = tuple(
             (
                 # The keys of a dict literal are interned, and so are the names of attributes.
-                None if field.name in rename else sys.intern(field.name),
+                object() if field.name in rename else sys.intern(field.name),
                 field.nullable,
                 b"".join([_describe(level, options) for level in field.levels]),
             )
@@ -155,14 +155,14 @@ def _describe(level: Level, options: CoreOptions) -> bytes:
 def _plan_model(
     find_position: Callable[[str], int], model: Any
 ) -> tuple[tuple[str, ...], bytes, bool] | None:
-    """Add the position of each attribute to a model's layout, if each has a field of its own."""
-    if (layout := find_layout(model)) is None:
+    """Add positions to a model's layout, if each attribute always goes to a field of its own."""
+    if (layout := find_layout(model)) is None or layout.exclude_if:
         return None
-    names, may_have_extra = layout
+    names = layout.names
     positions = [find_position(name) for name in names]
     if -1 in positions or len(set(positions)) < len(names):
         return None
-    return names, struct.pack(f"{len(names)}I", *positions), may_have_extra
+    return names, struct.pack(f"{len(names)}I", *positions), layout.may_have_extra
 
 
 def _find_position(names: tuple[str, ...], rename: dict[str, str], key: str) -> int:

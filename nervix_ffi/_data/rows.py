@@ -121,6 +121,8 @@ def _tag(value: Any, depth: int = 0) -> object:
     if depth < _MAX_DEPTH:
         if is_secret(value):
             return {"secret": _tag(value.get_secret_value(), depth + 1)}
+        if getattr(kind, "__pydantic_root_model__", False):
+            return _tag(value.root, depth + 1)
         if isinstance(value, (list, tuple)):
             return [_tag(item, depth + 1) for item in value]
         nested = as_dict(value)

@@ -36,8 +36,16 @@ static PyObject *rows_remove(PyObject *decoded, uint64_t position) {
   if (start == NULL || list == NULL) return NULL;
   uint64_t index = position - PyLong_AsUnsignedLongLong(start);
   if (index >= (uint64_t)PyList_Size(list)) return Py_BuildValue("");
-  PyObject *row = PySequence_GetItem(list, (Py_ssize_t)index);
+  PyObject *row;
+#ifdef Py_GIL_DISABLED /* A function that locks the list again could suspend the section. */
+  Py_BEGIN_CRITICAL_SECTION(list);
+  row = PyList_GET_ITEM(list, (Py_ssize_t)index);
+  PyList_SET_ITEM(list, (Py_ssize_t)index, Py_NewRef(Py_None));
+  Py_END_CRITICAL_SECTION();
+#else
+  row = PySequence_GetItem(list, (Py_ssize_t)index);
   if (row != NULL && PySequence_SetItem(list, (Py_ssize_t)index, Py_None) < 0) Py_CLEAR(row);
+#endif
   return row;
 }
 

@@ -10,11 +10,12 @@ import threading
 import tracemalloc
 import uuid
 from collections import OrderedDict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from functools import cache, partial
-from itertools import count
+from itertools import count, islice
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -284,6 +285,13 @@ def test_hashed_field_name_takes_its_key():
     assert_agrees([{"ID": 1}, {"id": 1}, {"Id": 1}], {}, schema)
 
 
+def test_key_none_matches_no_renamed_field():
+    """``csv.DictReader`` puts surplus values under this key."""
+    packer = RowPacker(batch_schema("a STRING, b STRING OPTIONAL"), {"rename": {"a": "b"}})
+    with pytest.raises(errors.DataError):
+        packer.join(packer.pack_all([{None: "x"}]))
+
+
 @pytest.mark.parametrize("number", [-1, 2**128])
 def test_uuid_out_of_range_is_not_truncated(number):
     with suppress(OverflowError):  # Python 3.14 cannot print it.
@@ -391,6 +399,23 @@ def test_row_that_another_thread_changes():
     finally:
         done.set()
         thread.join()
+
+
+def test_threads_never_convert_the_same_row(endpoints):
+    """A UUID cannot be converted again. Without the GIL, the threads run at the same time."""
+
+    class Keyed(NamedTuple):
+        f11: uuid.UUID | None
+
+    producer, subscription = endpoints
+    keys = [uuid.UUID(int=number) for number in range(20_000)]
+    rows = subscription.rows(Keyed, idle_timeout=TIMEOUT_S)
+    with producer.writer() as writer:
+        for key in keys:
+            writer.write({"id": 1, "f11": key})
+    with ThreadPoolExecutor(4) as pool:
+        parts = list(pool.map(lambda _: list(islice(rows, len(keys) // 4)), range(4)))
+    assert sorted(row.f11 for part in parts for row in part) == keys
 
 
 def test_packing_leaks_nothing():
