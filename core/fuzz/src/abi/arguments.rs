@@ -518,7 +518,7 @@ impl Harness<'_> {
             "linger_nanos" => self.one(u, &[u64::MAX, 1_000_000, 0])?,
             "batch_rows" | "buffer_batches" => self.one(u, &[4, 1, 0])?,
             "ordered" | "reopen" | "overfill" | "handled" | "settled" => self.one(u, &[0, 1])?,
-            "nullable" | "sensitive" | "cast" => self.one(u, &[0, 1])?,
+            "nullable" | "sensitive" | "cast" | "closes" => self.one(u, &[0, 1])?,
             "utc" | "event" | "target" | "center" => {
                 let now = std::time::SystemTime::UNIX_EPOCH
                     .elapsed()

@@ -24,7 +24,8 @@ pub enum Argument {
 }
 
 /// Functions that may succeed with a NULL result.
-const MAY_BE_NULL: [&str; 6] = [
+const MAY_BE_NULL: [&str; 7] = [
+    "nxx_flush_read",
     "nx_session_domain_clock",
     "nx_producer_release",
     "nxx_subscription_peek",
