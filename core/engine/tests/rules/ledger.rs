@@ -302,6 +302,65 @@ fn warnings_are_delayed_and_rate_limited() {
 }
 
 #[test]
+fn only_an_unreported_failure_starts_the_warning_interval() {
+    for is_dismissed in [false, true] {
+        let mut sender = Sender::new();
+        let (ticket, request) = sender.send(None);
+        if is_dismissed {
+            sender.fail(request);
+            sender.ledger().dismiss(&ticket);
+        } else {
+            sender.complete(request);
+        }
+        assert_eq!(sender.warnings_after(2 * SEC), []);
+        sender.send_failing();
+        assert_eq!(sender.warnings_after(SEC), [1]);
+    }
+}
+
+#[test]
+fn dismissing_a_failure_that_was_read_keeps_later_ones() {
+    let mut sender = Sender::new();
+    let first = sender.send_failing();
+    let flush = sender.flush();
+    sender.expect_read(flush);
+    sender.send_failing();
+    sender.ledger().dismiss(&first);
+    sender.ledger().acknowledge_flush(flush);
+    let flush = sender.flush();
+    assert_eq!(sender.ledger().read_flush(flush).count, 1);
+}
+
+#[test]
+fn report_counts_the_batches_that_the_host_has_not_claimed() {
+    let mut sender = Sender::new();
+    sender.send_failing();
+    sender.send(None);
+    let (dismissed, _) = sender.send(None);
+    let now = sender.harness.time();
+    for unknown in [2, 1] {
+        let engine = &mut sender.harness.engine;
+        engine.report_unfinished(now, sender.ledger, "was closed");
+        let record = engine.take_records().remove(0);
+        assert!(record.message.starts_with("producer d.i was closed"));
+        let batches = record.batches.unwrap();
+        assert_eq!((batches.failed, batches.unknown), (1, unknown));
+        sender.ledger().dismiss(&dismissed);
+    }
+}
+
+#[test]
+fn freed_ledger_ends_its_waits() {
+    let mut sender = Sender::new();
+    let (_, request) = sender.send(None);
+    let call = sender.wait(Awaited::Outcome(1));
+    let now = sender.harness.time();
+    sender.harness.engine.free_ledger(now, sender.ledger);
+    sender.complete(request);
+    sender.harness.fails(call, ErrorKind::Closed);
+}
+
+#[test]
 fn overdue_batch_is_logged_once() {
     let mut sender = Sender::new();
     let (_, request) = sender.send(None);

@@ -547,6 +547,8 @@ fn failures_need_bounded_memory() {
     setup.fail("c");
     let call = setup.start_write("d");
     assert!(setup.harness.is_waiting(call));
+    let group = setup.writer.group;
+    assert_eq!(setup.ledger().unreported(group), 152);
     setup.settle(true);
     setup.receipt(call);
 }
