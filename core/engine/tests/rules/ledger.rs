@@ -434,6 +434,21 @@ fn closed_group_sends_nothing_more() {
 }
 
 #[test]
+fn closed_group_leaves_the_queue_at_once() {
+    let mut sender = Sender::new();
+    let group = sender.ledger().open_group();
+    sender.send(None);
+    sender.send(None);
+    let (_, other) = sender.start(None);
+    let (_, own) = sender.start(member(group, 1));
+    let now = sender.harness.time();
+    sender.harness.engine.close_group(now, sender.ledger, group);
+    sender.harness.pump();
+    sender.harness.fails(own, ErrorKind::Closed);
+    assert!(sender.harness.is_waiting(other));
+}
+
+#[test]
 fn flush_ends_while_other_calls_still_wait() {
     let mut sender = Sender::new();
     let (_, request) = sender.send(None);

@@ -207,6 +207,24 @@ fn batch_is_sent_after_linger_or_when_full() {
 }
 
 #[test]
+fn batch_is_full_at_exactly_its_size() {
+    let mut setup = Setup::new(options());
+    let rows = ["a".repeat(60), "b".repeat(40)];
+    for row in &rows {
+        setup.write(row);
+    }
+    setup.sends(&rows.concat());
+    assert_eq!(setup.rows(), [0, 0, 0, 2]);
+}
+
+#[test]
+fn closing_an_idle_writer_wakes_no_host() {
+    let mut setup = Setup::new(options());
+    setup.abort();
+    assert!(!setup.harness.engine.take_new_failure());
+}
+
+#[test]
 fn writes_wait_for_room_in_order() {
     let mut setup = Setup::single_rows();
     for row in ["a", "b", "c", "d"] {
@@ -643,6 +661,7 @@ fn rows_wait_for_start_with_reopen() {
     });
     let ended = producer_ended(setup.open_id, ProducerEndReason::DomainStopped);
     setup.harness.frame(setup.conn, ended);
+    setup.harness.advance(2 * LINGER);
     setup.harness.sends_nothing(setup.conn);
     let receipt = setup.write("a");
     setup.harness.advance(2 * LINGER);
