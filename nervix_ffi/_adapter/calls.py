@@ -24,7 +24,7 @@ from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import official
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check, read_error, unsupported_error
-from nervix_ffi._native.owner import Owner, address_of, adopt
+from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.enums import ErrorKind
@@ -53,12 +53,13 @@ class _Token:
     waker: Waker | None = None
 
 
-_tokens: dict[int, _Token] = {}
+#: The keys own the native tokens, so the destructor is a C function, which Ctrl-C cannot interrupt.
+_tokens: dict[CData, _Token] = {}
 
 
 def check_token(token: CData) -> None:
     """Raise if the call must end."""
-    state = _tokens[address_of(token)]
+    state = _tokens[token]
     if state.triggered:
         raise CancelledError("the call was cancelled")
     if state.deadline.remaining() == 0:
@@ -70,7 +71,7 @@ class Sleeper:
 
     def __init__(self, token: CData, waiters: Waiters) -> None:
         self._token = token
-        self._state = _tokens[address_of(token)]
+        self._state = _tokens[token]
         self._waiters = waiters
         self._waker = Waker()
 
@@ -90,20 +91,15 @@ class Sleeper:
 
 def new_token(deadline: Deadline) -> CData:
     """Create the token for one call. The caller enforces a deadline that the library refuses."""
-    out = Owner("nx_cancel", _free_token)
+    out = Owner("nx_cancel", official.nx_cancel_free)
     seconds = deadline.remaining()
     if seconds > MAX_DEADLINE_S:
         out.address[0] = official.nx_cancel_new()
     else:
         check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
     # Without its CancelToken, which would keep an interrupted call and its handle alive.
-    _tokens[address_of(out.pointer)] = _Token(Deadline(seconds, None))
-    return out.pointer
-
-
-def _free_token(token: CData) -> None:
-    _tokens.pop(address_of(token), None)
-    official.nx_cancel_free(token)
+    _tokens[out.pointer] = _Token(Deadline(seconds, None))
+    return adopt(out.pointer, _tokens.pop)
 
 
 def trigger_on_release(token: CData) -> CData:
@@ -122,7 +118,7 @@ def start_reader(name: str, function: Callable[..., None], *arguments: object) -
 
 @replacement
 def nx_cancel_trigger(token: CData) -> None:
-    state = _tokens[address_of(token)]
+    state = _tokens[token]
     state.triggered = True
     if state.waker is not None:
         state.waker.wake()

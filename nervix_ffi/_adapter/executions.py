@@ -33,7 +33,8 @@ class Execution:
         statements = split(query)
         #: Not owned.
         self.session = ffi.cast("nx_session *", session)
-        self.kinds = {statement.kind for statement in statements}
+        #: Its BEGIN, COMMIT and REVERT statements, in order.
+        self.boundaries = [each.kind for each in statements if each.kind in BOUNDARIES]
         # A client-side statement is refused beside others (L-2).
         self.kind = statements[0].kind if len(statements) == 1 else ""
         self.selects = statements[0].selects if self.kind else None
@@ -83,8 +84,10 @@ class Transaction:
         #: A BEGIN whose transaction must be ended before the next command.
         self.abandoned: Execution | None = None
         self._commit: Execution | None = None
-        #: A refusal does not say whether the transaction has expired or was taken over.
-        self._may_be_lost = False
+        #: A refusal does not say whether the transaction has failed, expired or was taken over.
+        self._refusals = 0
+        #: How many of them it is known to have survived.
+        self._survived = 0
 
     def run(self, execution: Execution, token: CData, out: CData | None = None) -> bool:
         """Run a command, and return whether it completed."""
@@ -102,38 +105,51 @@ class Transaction:
         return completed
 
     def _record(self, execution: Execution, completed: bool) -> None:
-        if completed and "BEGIN" in execution.kinds:
-            self.begin = execution
-            execution.has_ended = False
-            self._commit = None
-            self._may_be_lost = False
-        was_absent = execution.kind == "REVERT" and execution.disposition == Disposition.FAILED
-        if self.begin and (was_absent or (completed and execution.kind in ("COMMIT", "REVERT"))):
-            self.begin.has_ended = True
-            self.begin = None
-        if not completed or (not execution.kind and execution.kinds.intersection(BOUNDARIES)):
-            self._may_be_lost = True
+        if not completed:
+            self._refusals += 1
+            if execution.kind == "REVERT" and execution.disposition == Disposition.FAILED:
+                self.abandoned = self.abandoned or self.begin  # It may or may not be gone.
+        elif execution.boundaries:
+            if self.begin:
+                self.begin.has_ended = True
+            self.begin = execution if execution.boundaries[-1] == "BEGIN" else None
+            if self.begin:
+                execution.has_ended = False
+                self._commit = None
+                self._survived = self._refusals
+
+    def is_open(self, token: CData) -> bool:
+        """Return whether the session holds a transaction. After a refusal, ask the server."""
+        begin, refusals = self.begin, self._refusals
+        if begin is None:
+            return False
+        if refusals != self._survived:
+            if not Execution(begin.session, "DESCRIBE TRANSACTION;").run(token):
+                return False
+            self._survived = refusals
+        return True
 
     def _check_open(self, execution: Execution, token: CData) -> None:
         """Keep a command from running outside its transaction, or in another one."""
         is_ending = execution.kind in ("COMMIT", "REVERT")
         # Without a transaction, the library itself refuses to end one.
         begin = self.begin
-        is_allowed = begin.command.reference == execution.transaction if begin else is_ending
-        if is_allowed and self._may_be_lost and not is_ending:
-            is_allowed = Execution(execution.session, "DESCRIBE TRANSACTION;").run(token)
-            self._may_be_lost = not is_allowed
-        if not is_allowed:
+        is_own = begin.command.reference == execution.transaction if begin else is_ending
+        if not (is_own and (is_ending or self.is_open(token))):
             raise InvalidArgumentError("the transaction has ended; begin a new one")
 
     def end_abandoned(self, token: CData) -> None:
         """Recover an uncertain BEGIN or COMMIT (X-5), and revert what is then still open."""
         if (begin := self.abandoned) is None:
             return
-        if begin.is_uncertain:
-            self.run(begin, token)
-        elif self.begin is begin and self._commit is not None and self._commit.is_uncertain:
-            self.run(self._commit, token)
+        last = self._commit if self.begin is begin and self._commit else begin
+        if last.is_uncertain:
+            self.run(last, token)
+        if self.begin is begin and not last.is_uncertain:
+            self.run(last := Execution(begin.session, "REVERT;"), token)
+        if last.is_uncertain or (self.begin is begin and self.is_open(token)):
+            raise DeadlineError("the session could not end its last transaction yet; try again")
         if self.begin is begin:
-            self.run(Execution(begin.session, "REVERT;"), token)
+            self.begin = None
+        begin.has_ended = True
         self.abandoned = None

@@ -297,7 +297,7 @@ def prepare(state: SessionState, query: str, domain: bytes | None) -> Execution:
 def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData) -> CData:
     state = session_state(session)
     execution = _executions[pointer]
-    if "BEGIN" in execution.kinds and execution.command.domain != state.domain:
+    if "BEGIN" in execution.boundaries and execution.command.domain != state.domain:
         # Later commands would go to the transaction's domain instead of the selected one.
         raise unsupported_error("a BEGIN that was prepared before use() selected another domain")
     if execution.kind == "CREATE SUBSCRIPTION":

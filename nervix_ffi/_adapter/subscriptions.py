@@ -86,6 +86,8 @@ class EmulatedCursor(Cursor):
     def _open(self, session: Handle, name: str, generation: int) -> CData:
         self._session = ffi.cast("nx_session *", session.pointer)
         self._position = 0
+        #: Holds the position. The reader that removes it is the one that advances.
+        self._turn = {0: None}
         self._is_closed = False
         self._feed = Feed(name, weakref.ref(self))
         self._trigger = trigger_on_release(self._feed.token)
@@ -134,10 +136,15 @@ class EmulatedCursor(Cursor):
         return rows if isinstance(rows, events.Rows) else None
 
     def advance(self, position: int, count: int) -> bool:
-        # No call separates these lines, so neither can another thread or a signal handler.
-        if position != self._position or self._is_closed:
+        if self._is_closed:
             return False
-        self._position += count
+        # No call separates these lines, so neither can a signal handler.
+        try:
+            del self._turn[position]
+        except KeyError:
+            return False
+        self._position = position + count
+        self._turn[position + count] = None
         return True
 
     def wait(self, session: CData, position: int, token: CData, arrived: CData) -> CData:
@@ -265,7 +272,7 @@ def _receive(state: SessionState, feed: Feed, queue: _Queue) -> int | None:
 def _resubscribe(state: SessionState, create: Execution, token: CData) -> bool | None:
     """Restart the delivery that an overflow has ended. Return None if it is too early."""
     with suppress(ConnectError, TransportError, UncertainError):
-        if state.transaction.begin is None:  # It would refuse both statements (L-3).
+        if not state.transaction.is_open(token):  # It would refuse both statements (L-3).
             Execution(state.pointer, f"DELETE SUBSCRIPTION {create.name};").run(token)
             return create.run(token)
     return None

@@ -6,14 +6,19 @@ import _thread
 import asyncio
 import ctypes
 import importlib
+import itertools
 import signal
+import sys
 import time
+import weakref
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS
+from tests.abi.libraries.test_portable import find_schemas
 from tests.support import TIMEOUT_S, BackgroundCall, wait
 from tests.support.programs import program, run_python
 
@@ -168,6 +173,94 @@ def test_subscription_continues_after_overflow(
             wait(node, frames={"out": {"SubscribeOutcome": opened}})
             node.publish("sales", [{"item": "free", "cents": 0}, *ROWS], domain="shop")
             assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
+
+
+@pytest.mark.parametrize("end", ["one request", "with an append", "failure", "take_over", "late"])
+def test_overflow_around_a_transaction(node: LoopbackNode, session: Any, end: str) -> None:
+    create = "CREATE RELAY mine SCHEMA sale UNBRANCHED;"
+    with session.subscribe("sales") as sales:
+        session.execute(f"BEGIN; {create} COMMIT;" if end == "one request" else "BEGIN;")
+        if end == "with an append":
+            session.execute(f"{create} COMMIT;")
+        elif end == "failure":
+            session.execute(create)
+            node.control("execute", domain="shop", statement=create)
+            session.execute("DESCRIBE TRANSACTION;")  # Refreshes the stale preview.
+            assert not session.execute("COMMIT;", check=False).completed
+        elif end == "take_over":
+            node.control("transaction", action=end)
+            for query in ("COMMIT;", "REVERT;"):
+                assert not session.execute(query, check=False).completed
+        elif end == "late":
+            assert not session.execute("NONSENSE;", check=False).completed
+        node.publish("sales", [{"item": "x" * (2 << 20), "cents": 1}], domain="shop")
+        assert sales.next(timeout=TIMEOUT_S).kind.name == "CONSUMER_OVERFLOW"
+        if end == "late":
+            session.execute(create)
+            session.execute("COMMIT;")
+        wait(node, frames={"out": {"SubscribeOutcome": 2}})
+        node.publish("sales", ROWS, domain="shop")
+        assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
+
+
+@pytest.mark.usefixtures("patient_clean_up")
+@pytest.mark.parametrize("disposition", ["FAILED", "OUTCOME_UNKNOWN"])
+def test_no_command_joins_a_transaction_that_was_not_reverted(
+    nervix: Any, node: LoopbackNode, session: Any, monkeypatch: Any, disposition: str
+) -> None:
+    def run(execution: Any, *arguments: Any) -> Any:
+        if execution.kind != "REVERT":
+            return original(execution, *arguments)
+        node.control("disposition", disposition="RequestFailed", execute=False)
+        original(execution, *arguments)
+        execution.disposition = nervix.enums.Disposition[disposition]
+        return False
+
+    original = nervix._adapter.executions.Execution.run
+    with monkeypatch.context() as patch:
+        patch.setattr(nervix._adapter.executions.Execution, "run", run)
+        with suppress(KeyError), session.transaction() as transaction:
+            transaction.execute("CREATE SCHEMA reverted (n I64);")
+            raise KeyError
+        with pytest.raises(nervix.DeadlineError, match="last transaction"):
+            session.execute("CREATE SCHEMA later (n I64);")
+    session.execute("CREATE SCHEMA later (n I64);")
+    assert find_schemas(session, "reverted", "later") == ["later"]
+
+
+def test_one_reader_advances_without_the_gil(session: Any) -> None:
+    """A rival tries to advance from the same position before each line of ``advance``."""
+
+    def trace(frame: Any, event: str, _: object) -> Any:
+        if frame.f_code.co_name == "advance" and event == "line" and next(lines) == rival_line:
+            results.append(cursor.advance(position, 1))
+        return trace
+
+    with session.subscribe("sales") as sales:
+        cursor = sales._cursor
+        for position, rival_line in enumerate(range(6)):  # noqa: B007 - trace() reads it
+            results: list[bool] = []
+            lines = itertools.count()
+            previous = sys.gettrace()
+            sys.settrace(trace)
+            try:
+                results.append(cursor.advance(position, 1))
+            finally:
+                sys.settrace(previous)
+            assert (results.count(True), cursor.position()) == (1, position + 1)
+
+
+def test_freeing_a_token_runs_no_python_code(nervix: Any) -> None:
+    """A KeyboardInterrupt would be lost in it."""
+    calls = nervix._adapter.calls
+    tokens = [calls.new_token(nervix._native.deadline.NO_DEADLINE)]
+    state = weakref.ref(calls._tokens[tokens[0]])
+    events: list[str] = []
+    sys.setprofile(lambda _, event, __: events.append(event))
+    tokens.clear()
+    sys.setprofile(None)
+    assert "call" not in events
+    assert state() is None
 
 
 def test_unread_events_are_bounded(
