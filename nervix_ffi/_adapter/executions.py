@@ -46,6 +46,8 @@ class Execution:
         self.transaction: bytes | None = None
         #: That of its last run: None before the first, and OUTCOME_UNKNOWN after an interruption.
         self.disposition: int | None = None
+        #: How many transactions the session had begun before its first run.
+        self.begun = 0
         #: For a BEGIN, whether its transaction was committed, reverted or abandoned.
         self.has_ended = False
         data = query.encode()
@@ -84,6 +86,7 @@ class Transaction:
         #: A BEGIN whose transaction must be ended before the next command.
         self.abandoned: Execution | None = None
         self._commit: Execution | None = None
+        self._begun = 0
         #: A refusal does not say whether the transaction has failed, expired or was taken over.
         self._refusals = 0
         #: How many of them it is known to have survived.
@@ -95,6 +98,11 @@ class Transaction:
             return execution.run(token, out)
         if execution.transaction is not None and execution.disposition is None:
             self._check_open(execution, token)
+        if execution.disposition is None:
+            execution.begun = self._begun
+        elif self.begin and execution.begun != self._begun:
+            self._refusals += 1
+            return execution.run(token, out)  # Its outcome is about an earlier transaction.
         if execution.kind == "COMMIT":
             self._commit = execution
         completed = False
@@ -116,6 +124,7 @@ class Transaction:
             if self.begin:
                 execution.has_ended = False
                 self._commit = None
+                self._begun += 1
                 self._survived = self._refusals
 
     def is_open(self, token: CData) -> bool:

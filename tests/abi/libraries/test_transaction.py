@@ -98,3 +98,24 @@ def test_session_finishes_an_interrupted_block(
     assert caught.value.execution.run().completed
     expected = ["after", "inside"] if interrupted == "COMMIT" else ["after"]
     assert find_schemas(session, "after", "inside") == expected
+
+
+@pytest.mark.parametrize("query", ["COMMIT;", "REVERT;", "BEGIN; COMMIT;"])
+def test_recovered_outcome_leaves_a_later_transaction_alone(
+    nervix: Any, node: LoopbackNode, session: Any, query: str
+) -> None:
+    if not query.startswith("BEGIN"):
+        session.execute("BEGIN;")
+    node.control("delay", kind="CommandRequest", when="after")
+    cancel = nervix.CancelToken()
+    end = BackgroundCall(lambda: session.execute(query, cancel=cancel))
+    wait(node, held=1)
+    cancel.trigger()
+    with pytest.raises(nervix.CancelledError) as caught:
+        end.result()
+    node.control("release")
+    session.execute("SHOW CLUSTER STATUS;", check=False)
+    with session.transaction() as transaction:
+        transaction.execute(create("kept"))
+        assert caught.value.execution.run().completed
+    assert find_schemas(session, "kept") == ["kept"]
