@@ -62,6 +62,8 @@ with LoopbackNode(load=SHOP_GRAPH) as node:
         session = first.run_until_complete(aio.connect(node.uri, domain="shop"))
         with no_descriptors():
             second.run_until_complete(work_async(session))  # This loop has not waited yet.
+        first.close()
+        second.close()
     else:
         with node.connect() as session, no_descriptors():
             if way == "main thread":
