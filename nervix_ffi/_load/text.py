@@ -102,7 +102,7 @@ class TextReader:
         self._buffer = self._buffer[report["bytes"] :]
         self.row += report["rows"]
         self._line += report["lines"]
-        self._options["header"] = report["header"]
+        self._options |= {"header": report["header"], "rows_before": self.row}
         self._needs_input = report["rows"] != max_rows
         self.done = self._needs_input and not self._options["partial"]
 

@@ -101,6 +101,12 @@ def test_errors_name_the_option_that_helps(content: bytes, option: str) -> None:
     assert option in refusal(io.BytesIO(content), fields, format="csv").reason
 
 
+def test_footer_is_not_blamed_on_the_header() -> None:
+    content = b"n,s\n" + b"1,a\n" * 500 + b"the end"
+    reason = refusal(io.BytesIO(content), "n I64, s STRING", format="csv").reason
+    assert reason == "expected 2 cells, but found 1"
+
+
 def test_null_values_are_advised_only_where_they_work() -> None:
     for source, file_format, fields in (
         (pa.table({"n": ["NA"]}), None, "n I64 OPTIONAL"),

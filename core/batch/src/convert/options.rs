@@ -54,6 +54,8 @@ pub struct Options {
     pub(super) header: Option<Vec<String>>,
     /// More text follows, so an unterminated last record is left unread.
     pub(super) partial: bool,
+    /// The rows in the earlier blocks of the same file.
+    pub(super) rows_before: usize,
     pub(super) max_rows: Option<usize>,
     /// Count rows without looking at their values.
     pub(super) skip: bool,
@@ -119,6 +121,7 @@ impl Options {
             "null_values" => self.null_values = typed(value)?,
             "header" => self.header = Some(typed(value)?),
             "partial" => self.partial = value.as_bool()?,
+            "rows_before" => self.rows_before = value.as_u64()?.try_into().ok()?,
             "max_rows" => self.max_rows = Some(value.as_u64()?.try_into().ok()?),
             "skip" => self.skip = value.as_bool()?,
             _ => return None,

@@ -20,6 +20,9 @@ use crate::Batch;
 const LAYOUT_ADVICE: &str = "if lines precede the header, set skip_lines (--skip-lines); \
                              if the header is missing or wrong, set columns (--columns)";
 
+/// After this many rows that fit, the header is not the reason for one that does not.
+const MAX_PREAMBLE_ROWS: usize = 50;
+
 /// How much of a block was read.
 #[derive(Debug, Default)]
 pub struct Consumed {
@@ -197,7 +200,10 @@ impl<'a> BlockReader<'a> {
             }
             _ if self.options.skip => self.consumed.rows += 1,
             (Some(width), found) if width != found => {
-                let reason = format!("expected {width} cells, but found {found}; {LAYOUT_ADVICE}");
+                let mut reason = format!("expected {width} cells, but found {found}");
+                if self.options.rows_before.saturating_add(self.consumed.rows) < MAX_PREAMBLE_ROWS {
+                    reason = format!("{reason}; {LAYOUT_ADVICE}");
+                }
                 return Err(self.cell_error(&reason));
             }
             _ => {
