@@ -60,7 +60,8 @@ def test_unfinished_batches_are_reported(node, caplog, monkeypatch, ending):
                     producer.close(timeout=0)
                 raise KeyError
             assert [item.identity for item in producer.pending()] == [1, 2]
-        assert reports(caplog)[-1] == (0, 1, 1)
+        # An event loop can take the record first, and log it in its own thread.
+        eventually(lambda: reports(caplog)[-1:] == [(0, 1, 1)])
 
 
 def test_failures_are_logged_in_the_next_call(node, caplog):
