@@ -35,10 +35,6 @@ _HELPERS = (as_dict, encode_row, Timestamp, Duration, _EPOCH, timedelta())
 _TOO_LARGE = "the data is too large for one batch; send it in parts"
 
 
-class RowCopies(list[RowCopy]):
-    """Results of ``RowPacker.pack``, as the source of a load."""
-
-
 class RowPacker:
     """Copies rows of one schema, and joins the copies into batches. Thread-safe.
 

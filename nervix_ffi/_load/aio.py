@@ -5,13 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.packer import RowPacker
 from nervix_ffi._load.aio_reader import BatchReader
-from nervix_ffi._load.batches import collect_errors, count_rows, is_single_pass, iter_batches
-from nervix_ffi._load.options import ReadOptions, to_core_options
+from nervix_ffi._load.batches import Splitter, collect_errors, count_rows, is_single_pass
+from nervix_ffi._load.options import ReadOptions
 from nervix_ffi._load.result import LoadRecord, LoadResult, Resend, attach_result, unstarted_result
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
@@ -19,7 +17,7 @@ from nervix_ffi._native.log import logger
 from nervix_ffi._results.submission import batch_error, least_certain
 from nervix_ffi.aio._concurrency import call_back, check_callback, to_thread
 from nervix_ffi.aio._in_flight import InFlight
-from nervix_ffi.errors import DataError, Error, InvalidArgumentError
+from nervix_ffi.errors import Error, InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi.aio._producer import Producer
@@ -49,7 +47,8 @@ async def load(
         record = LoadRecord(skip, resume, resend)
         batches: InFlight[range] = InFlight(producer)
         warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
-        reader = _open_source(producer, source, record, cast, options)
+        splitter = Splitter(producer.schema, producer.grant, options, cast, record)
+        reader = BatchReader(source, splitter)
     except BaseException as error:
         # Without the earlier outcomes, a retry from this error would send their rows again.
         attach_result(error, unstarted_result(skip, resume))
@@ -90,7 +89,7 @@ async def load(
         while batches:
             await collect(wait=True)
         await batches.close()
-        record.check_end()
+        record.check_end(splitter.position)
         result = record.result(reader.position)
         if not (check and (failures := record.failures())):
             return result
@@ -118,7 +117,8 @@ async def validate(
     record = LoadRecord(skip, None, ())
     total = await _progress_total(progress, source, options)
     with collect_errors() as errors:
-        reader = _open_source(producer, source, record, cast, options, errors)
+        splitter = Splitter(producer.schema, producer.grant, options, cast, record, errors)
+        reader = BatchReader(source, splitter)
         try:
             while (item := await reader.read(deadline)) is not None:
                 rows += len(item[1])
@@ -126,7 +126,7 @@ async def validate(
                     await call_back(progress, skip + rows, total)
         finally:
             await reader.close()
-    record.check_end()
+    record.check_end(splitter.position)
     return rows
 
 
@@ -159,19 +159,6 @@ async def _interrupt_load(
             attach_result(raised.pop(), result)
         if result.ranges:
             logger.warning("%r: the load was interrupted: %s", producer, result)
-
-
-def _open_source(
-    producer: Producer,
-    source: object,
-    record: LoadRecord,
-    cast: bool,
-    options: ReadOptions,
-    errors: list[DataError] | None = None,
-) -> BatchReader:
-    split = partial(iter_batches, schema=producer.schema, grant=producer.grant, options=options)
-    split = partial(split, cast=cast, skip=record.skip, seen=record.source, errors=errors)
-    return BatchReader(source, split, RowPacker(producer.schema, to_core_options(options, cast)))
 
 
 async def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Sized
+from collections.abc import AsyncIterable, Awaitable, Callable, Sized
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
-from nervix_ffi._data.packer import RowCopies, RowPacker
+from nervix_ffi._load.batches import Batches, Splitter
 from nervix_ffi._load.tables import read_table
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.waker import Waiters
@@ -29,11 +29,8 @@ class BatchReader:
     whatever it has yielded is converted in that thread, so a slow source's rows are not held back.
     """
 
-    def __init__(
-        self, source: object, split: Callable[..., Iterator[tuple[int, Batch]]], packer: RowPacker
-    ) -> None:
-        self._packer = packer
-        self._split = split
+    def __init__(self, source: object, splitter: Splitter) -> None:
+        self._splitter = splitter
         self._thread = ThreadPoolExecutor(1, "nervix-load")
         self._context = contextvars.copy_context()
         self._reading: asyncio.Task[tuple[int, Batch] | None] | None = None
@@ -45,10 +42,10 @@ class BatchReader:
         self._emptied = asyncio.Event()
         self._pump: asyncio.Task[None] | None = None
         if isinstance(source, AsyncIterable):
-            self._batches: Iterator[tuple[int, Batch]] = iter(())
+            self._batches: Batches = iter(())
             self._pump = asyncio.create_task(self._catch_exit(self._fill, source))
         else:
-            self._batches = split(source)
+            self._batches = splitter.split(source)
 
     async def read(self, deadline: Deadline) -> tuple[int, Batch] | None:
         """Return the next batch and the number of its first row, or None at the end."""
@@ -116,23 +113,21 @@ class BatchReader:
             self.position = max(self.position, item[0] + len(item[1]))
         return item
 
-    def _split_items(self, items: list[Any]) -> Iterator[tuple[int, Batch]]:
+    def _split_items(self, items: list[Any]) -> Batches:
         table = items.pop() if is_arrow(items[-1]) else None
         if table is not None and not isinstance(table, Sized):
-            # Its length numbers the rows after it.
+            # An interrupted load accounts for all its rows, so it needs a length.
             batches = list(read_table(table, self.position + len(items)))
             table = import_pyarrow().Table.from_batches(batches) if batches else None
-        start = self.position
         self.position += len(items) + (0 if table is None else len(table))
-        if items:
-            yield from self._split(RowCopies(items), start=start)
+        yield from self._splitter.split_rows(items)
         if table is not None:
-            yield from self._split(table, start=start + len(items))
+            yield from self._splitter.split(table)
 
     async def _fill(self, source: AsyncIterable[object]) -> None:
         try:
             async for item in source:
-                row = self._packer.pack(item)
+                row = self._splitter.packer.pack(item)
                 is_table = row is None
                 if is_table and not is_arrow(item):  # Its rows could not be numbered.
                     raise TypeError(f"yield rows or tables, not {type(item).__name__}")

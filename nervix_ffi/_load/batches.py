@@ -18,13 +18,13 @@ from nervix_ffi._data.convert import (
     relocate,
 )
 from nervix_ffi._data.models import as_dict
-from nervix_ffi._data.packer import RowCopies, RowCopy, RowPacker
+from nervix_ffi._data.packer import RowCopy, RowPacker
 from nervix_ffi._data.pandas import unwrap_frame
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._load.cursors import is_cursor, read_cursor
 from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options
 from nervix_ffi._load.paths import InputFile, find_files, is_file, is_pipe
-from nervix_ffi._load.source import SourceRecord
+from nervix_ffi._load.result import LoadRecord
 from nervix_ffi._load.tables import is_table, read_table, read_table_file
 from nervix_ffi._load.text import TextReader
 from nervix_ffi._native.marshal import BudgetError
@@ -39,28 +39,6 @@ BUDGET_BATCHES = 8
 MAX_ERRORS = 20
 
 Batches = Iterator[tuple[int, Batch]]
-
-
-def iter_batches(
-    source: object,
-    schema: Schema,
-    grant: Grant,
-    *,
-    options: ReadOptions,
-    cast: bool = True,
-    skip: Sequence[range] = (),
-    start: int = 0,
-    seen: SourceRecord | None = None,
-    errors: list[DataError] | None = None,
-) -> Batches:
-    """Yield ``(first_row, batch)`` for the rows outside ``skip``, numbered from ``start``.
-
-    ``skip`` is sorted and disjoint. If the source raises, the rows taken so far are yielded first.
-    So are the rows before a bad one, unless it is in the very first batch. With ``errors``, from
-    ``collect_errors``, bad rows are recorded and passed over.
-    """
-    seen = seen or SourceRecord()
-    return _Splitter(schema, grant, options, cast, skip, start, seen, errors).split_all(source)
 
 
 def is_single_pass(source: object) -> bool:
@@ -104,8 +82,13 @@ def count_rows(source: Any, options: ReadOptions) -> int | None:
     return None
 
 
-class _Splitter:
-    """Tracks the row number and the batch size across the parts of one source."""
+class Splitter:
+    """Splits the parts of one source into ``(first_row, batch)``, leaving out ``record.skip``.
+
+    If the source raises, the rows taken so far are yielded first. So are the rows before a bad one,
+    unless it is in the very first batch. With ``errors``, from ``collect_errors``, bad rows are
+    recorded and passed over.
+    """
 
     def __init__(
         self,
@@ -113,39 +96,32 @@ class _Splitter:
         grant: Grant,
         options: ReadOptions,
         cast: bool,
-        skip: Sequence[range],
-        start: int,
-        seen: SourceRecord,
-        errors: list[DataError] | None,
+        record: LoadRecord,
+        errors: list[DataError] | None = None,
     ) -> None:
         self._schema = schema
         self._options = options
         self._core_options = to_core_options(options, cast)
         self._core_options["max_bytes"] = BUDGET_BATCHES * grant.max_batch_bytes
-        self._packer = RowPacker(schema, self._core_options)
-        self._seen = seen
+        self.packer = RowPacker(schema, self._core_options)
+        self._seen = record.source
         self._errors = errors
-        self._skip = deque(skip)
-        self._position = start
+        self._skip = deque(record.skip)
+        #: The number of the next row.
+        self.position = 0
         #: A row that is known to be bad. The next batch ends before it.
-        self._bad_row = start
+        self._bad_row = 0
         self._max_bytes = grant.max_batch_bytes
         self._max_rows = self._batch_rows = min(BATCH_ROWS, grant.max_batch_rows)
         self._too_large = f"the row exceeds the batch limit of {self._max_bytes} bytes"
 
-    def split_all(self, source: Any) -> Batches:
-        yield from self._split(source, is_whole_source=True)
-        self._seen.rows = self._position
-
-    def _split(self, source: Any, *, is_whole_source: bool = False) -> Batches:
+    def split(self, source: Any, *, is_whole_source: bool = True) -> Batches:
         source = unwrap_frame(source)
-        if isinstance(source, RowCopies):
-            yield from self._split_rows(source)
-        elif is_file(source):
+        if is_file(source):
             yield from self._split_files([source], is_whole_source)
         elif is_table(source):
             check_applicable(self._options, None)
-            for table in read_table(source, self._position):
+            for table in read_table(source, self.position):
                 yield from self._split_part(table, self._core_options)
         elif is_cursor(source):
             yield from self._split_items(read_cursor(source))
@@ -172,7 +148,7 @@ class _Splitter:
             failure = None
             try:
                 for item in items:
-                    if (row := self._packer.pack(item)) is None:
+                    if (row := self.packer.pack(item)) is None:
                         others.append(item)
                         break
                     rows.append(row)
@@ -182,18 +158,18 @@ class _Splitter:
                     exhausted = True
             except BaseException as error:
                 failure = error  # Raised after the rows, which the iterator cannot repeat.
-            yield from self._split_rows(rows)
+            yield from self.split_rows(rows)
             if failure is not None:
                 raise failure
             for item in others:
                 if not (is_file(item) or is_table(item)):
                     kind = type(item).__name__
-                    raise TypeError(f"row {self._position} is of type {kind}, not a dict or model")
+                    raise TypeError(f"row {self.position} is of type {kind}, not a dict or model")
                 if is_single_pass(item):
                     self._seen.add_iterator(item)
-                yield from self._split(item)
+                yield from self.split(item, is_whole_source=False)
 
-    def _split_rows(self, rows: list[RowCopy]) -> Batches:
+    def split_rows(self, rows: list[RowCopy]) -> Batches:
         if rows:
             check_applicable(self._options, None)
         return self._split_part(rows, self._core_options)
@@ -214,7 +190,7 @@ class _Splitter:
                 yield from self._split_text(file)
                 continue
             options = {**self._core_options, "partitions": file.partitions}
-            origin = self._position
+            origin = self.position
             for table in read_table_file(file):
                 yield from self._split_part(table, options, file.name, origin)
 
@@ -240,20 +216,20 @@ class _Splitter:
                 if batch and len(batch.ipc) > self._max_bytes:
                     continue  # Retry with fewer rows.
                 if batch:
-                    yield self._position, batch
+                    yield self.position, batch
                 reader.advance(report, limit)
-                self._position += report["rows"]
+                self.position += report["rows"]
 
     def _split_part(
         self, part: Any, options: CoreOptions, file: str | None = None, origin: int = 0
     ) -> Batches:
         """Split a list of copied rows or a record batch. Errors count rows from ``origin``."""
-        start = self._position
-        while (offset := self._position - start) < len(part):
+        start = self.position
+        while (offset := self.position - start) < len(part):
             limit, skipped = self._next_run()
             count = min(limit, len(part) - offset)
             if not skipped:
-                row = self._position - origin
+                row = self.position - origin
                 try:
                     batch = self._convert(part[offset : offset + count], options)
                 except DataError as error:
@@ -262,12 +238,12 @@ class _Splitter:
                 self._adapt_batch_rows(batch)
                 if len(batch.ipc) > self._max_bytes:
                     continue  # Retry with fewer rows.
-                yield self._position, batch
-            self._position += count
+                yield self.position, batch
+            self.position += count
 
     def _convert(self, rows: Any, options: CoreOptions) -> Batch:
         if isinstance(rows, list):
-            batch = Batch(self._schema, self._packer.join(rows))
+            batch = Batch(self._schema, self.packer.join(rows))
         else:
             batch = Batch(self._schema, convert_arrow(self._schema, rows, options))
         if len(batch) == 1 and len(batch.ipc) > self._max_bytes:
@@ -287,29 +263,29 @@ class _Splitter:
                 line=error.line,
                 column=error.column,
             )
-        if error.row is None or (self._errors is None and self._position == 0):
+        if error.row is None or (self._errors is None and self.position == 0):
             raise error from None
         if error.row > first_row:
-            self._bad_row = self._position + error.row - first_row
+            self._bad_row = self.position + error.row - first_row
             return
-        error._source_row = self._position
+        error._source_row = self.position
         if self._errors is None or len(self._errors) + 1 >= MAX_ERRORS:
             raise error from None
         self._errors.append(error)
-        self._skip.appendleft(range(self._position, self._position + 1))
+        self._skip.appendleft(range(self.position, self.position + 1))
 
     def _next_run(self) -> tuple[int, bool]:
         """Return how many rows to take next, and whether they are skipped."""
-        while self._skip and self._skip[0].stop <= self._position:
+        while self._skip and self._skip[0].stop <= self.position:
             self._skip.popleft()
-        stop = self._position + self._batch_rows
+        stop = self.position + self._batch_rows
         if self._skip:
-            if self._position in self._skip[0]:
-                return self._skip[0].stop - self._position, True
+            if self.position in self._skip[0]:
+                return self._skip[0].stop - self.position, True
             stop = min(stop, self._skip[0].start)
-        if self._bad_row > self._position:
+        if self._bad_row > self.position:
             stop = min(stop, self._bad_row)
-        return stop - self._position, False
+        return stop - self.position, False
 
     def _adapt_batch_rows(self, batch: Batch) -> None:
         """Size the next batch from this one, aiming a little below the byte limit."""

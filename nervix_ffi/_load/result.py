@@ -253,14 +253,14 @@ class LoadRecord:
             self._sent = {rows.first: rows for rows in _merge(self._sent.values())}
             self._merge_at = _MIN_MERGE + 2 * len(self._sent)
 
-    def check_end(self) -> None:
-        """Refuse a source that has ended before the rows that were to be skipped or resent."""
+    def check_end(self, count: int) -> None:
+        """Refuse a source whose ``count`` rows end before those that were to be skipped or resent."""
         self.source.check_end()
         resumed = *self._kept.values(), *self._resending
         expected = max([self._skipped, *(rows.stop for rows in resumed)])
-        if self.source.rows < expected:
+        if count < expected:
             raise InvalidArgumentError(
-                f"the source has only {self.source.rows} rows, but the load resumes one with "
+                f"the source has only {count} rows, but the load resumes one with "
                 f"{expected} or more; pass the same rows, starting with the first"
             )
 

@@ -29,16 +29,10 @@ class SourceRecord:
         self._spent: list[Callable[[], object]] = list(resumed._spent) if resumed else []
         self._resumed_spent = len(self._spent)
         self._next_file = 0
-        #: The number of rows, once the source has ended.
-        self.rows = 0
 
     def to_builtins(self) -> dict[str, Any]:
         """Return what a pickle keeps. It names no private class, so it outlives this layout."""
-        return {
-            "files": list(map(tuple, self._files)),
-            "listed": self._is_listed,
-            "rows": self.rows,
-        }
+        return {"files": list(map(tuple, self._files)), "listed": self._is_listed}
 
     @classmethod
     def from_builtins(cls, state: dict[str, Any]) -> SourceRecord:
@@ -46,7 +40,6 @@ class SourceRecord:
         record = cls()
         record._files = [FileStart(*file) for file in state["files"]]
         record._is_listed = state["listed"]
-        record.rows = state["rows"]
         return record
 
     def add_files(self, files: Sequence[FileStart], *, is_whole_source: bool) -> None:

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterable, Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch
-    from nervix_ffi._data.packer import RowPacker
+    from nervix_ffi._load.batches import Splitter
     from nervix_ffi._native.deadline import Deadline
 
 
 class BatchReader:
     """Reads the source of a load in the calling thread."""
 
-    def __init__(
-        self, source: object, split: Callable[..., Iterator[tuple[int, Batch]]], packer: RowPacker
-    ) -> None:
-        del packer  # Only the rows of an async iterable are copied before they are split.
+    def __init__(self, source: object, splitter: Splitter) -> None:
         if isinstance(source, AsyncIterable) and not isinstance(source, Iterable):
             raise TypeError("a blocking producer cannot load an async iterable; use nervix_ffi.aio")
-        self._batches = split(source)
+        self._batches = splitter.split(source)
         #: The number of the first row that is not known to have been taken from the source.
         self.position = 0
 

@@ -10,7 +10,8 @@ import pytest
 
 from nervix_ffi import Batch, DataError, Schema
 from nervix_ffi._data.schema import batch_schema
-from nervix_ffi._load.batches import iter_batches
+from nervix_ffi._load.batches import Splitter
+from nervix_ffi._load.result import LoadRecord
 from nervix_ffi.cli._inference import draft_schema
 
 
@@ -27,7 +28,9 @@ def batches(
     """Yield the batches that a load would send. Without fields, use the source's draft."""
     schema = batch_schema(fields or draft_schema([source], options))
     grant: Any = SimpleNamespace(max_batch_rows=max_rows, max_batch_bytes=max_bytes)
-    for _, batch in iter_batches(source, schema, grant, options=options, skip=skip, errors=errors):
+    record = LoadRecord(0, None, ())
+    record.skip = skip
+    for _, batch in Splitter(schema, grant, options, True, record, errors).split(source):
         assert 0 < len(batch) <= max_rows
         assert len(batch.ipc) <= max_bytes
         yield batch
