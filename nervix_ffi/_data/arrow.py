@@ -128,9 +128,8 @@ def to_dataframe(table: Any) -> pandas.DataFrame:
     frame = table.to_pandas()
     for name, column in zip(table.schema.names, table.columns, strict=True):
         if column.null_count and import_pyarrow().types.is_integer(column.type):
-            nullable = pandas.api.types.pandas_dtype(
-                str(column.type).replace("u", "U").replace("i", "I")
-            )
+            dtype_name = str(column.type).replace("u", "U").replace("i", "I")
+            nullable = pandas.api.types.pandas_dtype(dtype_name)
             frame[name] = column.to_pandas(types_mapper={column.type: nullable}.get)
     return frame
 
@@ -148,6 +147,5 @@ def export_stream(data: ArrowArrayExporter | ArrowStreamExporter) -> tuple[CData
         lib.nervix_arrow_stream(stream, table)
         return stream, (pair, table)
     capsule = data.__arrow_c_stream__()
-    return ffi.cast(
-        "struct ArrowArrayStream *", capsule_address(capsule, b"arrow_array_stream")
-    ), capsule
+    address = capsule_address(capsule, b"arrow_array_stream")
+    return ffi.cast("struct ArrowArrayStream *", address), capsule

@@ -164,5 +164,4 @@ def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
 
 
 def arrow_schema(schema: Schema) -> pyarrow.Schema:
-    """Convert a schema to a pyarrow schema."""
     return to_batch(batch_schema(schema), [], cast=False).to_arrow().schema

@@ -93,7 +93,6 @@ def to_dicts(
 
 
 def check_unique(names: Sequence[str]) -> None:
-    """Raise TypeMismatchError if two columns have the same name."""
     if len(set(names)) < len(names):
         duplicate = next(name for name in names if names.count(name) > 1)
         raise TypeMismatchError(
@@ -154,8 +153,6 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
 
 
 def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:
-    """Copy a column out of a native batch."""
     functions = lib.nx_batch_states, lib.nx_batch_fixed, lib.nx_batch_varlen, lib.nx_batch_offsets
-    return read_column(
-        Cells(*(partial(function, batch) for function in functions)), index, field, rows
-    )
+    cells = Cells(*(partial(function, batch) for function in functions))
+    return read_column(cells, index, field, rows)

@@ -1,4 +1,4 @@
-"""What Python knows about each type of column. The core's conversion table knows the rest."""
+"""The Python side of each column type. The core's conversion table holds the rest."""
 
 from __future__ import annotations
 

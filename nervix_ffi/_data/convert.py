@@ -54,13 +54,9 @@ def convert_text(
     report = Owner("nxx_text", lib.nxx_text_free)
     # Released at once: CPython can crash collecting an exported memoryview in a traceback cycle.
     with ffi.from_buffer("uint8_t[]", block) as data:
-        check(
-            lib.nxx_batch_from_text(
-                schema._native, data, len(block), *_encode(options), batch.address, report.address
-            )
-        )
-    consumed = _read_report(report)
-    return batch.pointer, consumed
+        arguments = schema._native, data, len(block), *_encode(options)
+        check(lib.nxx_batch_from_text(*arguments, batch.address, report.address))
+    return batch.pointer, json.loads(read_text(report))
 
 
 def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
@@ -68,7 +64,8 @@ def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
     report = Owner("nxx_text", lib.nxx_text_free)
     with ffi.from_buffer("uint8_t[]", block) as data:
         check(lib.nxx_infer_columns(data, len(block), *_encode(options), report.address))
-    return _read_report(report)
+    columns: Report = json.loads(read_text(report))
+    return columns
 
 
 def field_name(name: str) -> str:
@@ -99,8 +96,3 @@ def relocate(error: DataError, file: str | None, row: int, line: int | None = No
 def _encode(options: CoreOptions) -> tuple[bytes, int]:
     data = json.dumps(options).encode() if options else b""
     return data, len(data)
-
-
-def _read_report(out: Owner) -> Report:
-    report: Report = json.loads(read_text(out))
-    return report

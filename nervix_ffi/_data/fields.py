@@ -79,10 +79,8 @@ def _format_type(levels: tuple[Level, ...]) -> str:
         return f"VEC<{_format_type(levels[1:])}>"
     if outer == Type.FIXED_LIST:
         # Nested fixed lists are written as one multidimensional array.
-        lengths = [
-            str(level.length)
-            for level in takewhile(lambda level: level.type == Type.FIXED_LIST, levels)
-        ]
+        arrays = takewhile(lambda level: level.type == Type.FIXED_LIST, levels)
+        lengths = [str(level.length) for level in arrays]
         return f"ARRAY<{_format_type(levels[len(lengths) :])}, {', '.join(lengths)}>"
     return outer.name if isinstance(outer, Type) else f"TYPE {outer}"
 
@@ -177,7 +175,6 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
 
 
 def model_fields(model: type) -> tuple[Field, ...]:
-    """Return the fields of a model class."""
     fields = []
     omissible = omissible_keys(model)
     for name, hint in (model_hints(model) | computed_hints(model)).items():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.values import Redacted
+from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.partial import reported
 from nervix_ffi._util.text import escape_html, printable_text, truncate
 
@@ -22,14 +22,10 @@ MAX_VALUE_CHARS = 100
 
 def rows_to_html(data: Rows | Batch) -> str:
     """Render the first rows and the row count."""
-    names = [field.name for field in data.schema.fields]
+    names = data.schema.names
     columns = [data.column(index).to_list(datetimes=True)[:MAX_ROWS] for index in range(len(names))]
-    count = (
-        f"{len(data)} rows"
-        if len(data) <= MAX_ROWS
-        else f"the first {MAX_ROWS} of {len(data)} rows"
-    )
-    return _table(names, zip(*columns), count)
+    shown = f"the first {MAX_ROWS} of " if len(data) > MAX_ROWS else ""
+    return _table(names, zip(*columns), f"{shown}{len(data)} rows")
 
 
 def schema_to_html(schema: Schema) -> str:
@@ -45,16 +41,11 @@ def outcome_to_html(outcome: Outcome) -> str:
     """Render the server's message and the outcome's details."""
     rows = []
     for part in ("subscription", "transaction", "upload", "backup", "restore"):
-        detail = reported(outcome, part)
-        if detail is not None:
-            rows += [
-                (f"{part}.{name}", value)
-                for name, value in vars(detail).items()
-                if value is not None
-            ]
-    return f"<pre>{escape_html(str(outcome))}</pre>" + (
-        _table(["detail", ""], rows) if rows else ""
-    )
+        if (detail := reported(outcome, part)) is not None:
+            values = vars(detail).items()
+            rows += [(f"{part}.{name}", value) for name, value in values if value is not None]
+    details = _table(["detail", ""], rows) if rows else ""
+    return f"<pre>{escape_html(str(outcome))}</pre>{details}"
 
 
 def _table(names: Sequence[str], rows: Iterable[Sequence[object]], caption: str = "") -> str:
@@ -66,12 +57,9 @@ def _table(names: Sequence[str], rows: Iterable[Sequence[object]], caption: str 
 
 def _cell(value: object) -> str:
     # Italics distinguish None and REDACTED from the strings "None" and "REDACTED".
-    text = _text(value)
-    return (
-        f"<td><i>{text}</i></td>"
-        if value is None or isinstance(value, Redacted)
-        else f"<td>{text}</td>"
-    )
+    if value is None or value is REDACTED:
+        return f"<td><i>{value}</i></td>"
+    return f"<td>{_text(value)}</td>"
 
 
 def _text(value: object) -> str:

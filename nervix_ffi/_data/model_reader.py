@@ -87,7 +87,6 @@ class ModelReader(NamedTuple):
         return zip_cells(tuple(self.sources), columns, len(rows))
 
     def read(self, rows: _Columns) -> list[Any]:
-        """Return an instance for each row."""
         return list(map(self.build, self.read_values(rows)))
 
 

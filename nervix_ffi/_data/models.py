@@ -78,7 +78,7 @@ class Hint(NamedTuple):
 
 
 class Layout(NamedTuple):
-    """What a model sends.
+    """The attributes that a model sends.
 
     Attributes:
         names: The attributes, without those that are always excluded.
@@ -94,7 +94,6 @@ class Layout(NamedTuple):
 
 
 def is_pydantic(model: type) -> bool:
-    """Return whether a class is a pydantic model."""
     return hasattr(model, "model_validate") and hasattr(model, "model_fields")
 
 
@@ -127,7 +126,7 @@ def _attribute_names(model: Any) -> tuple[str, ...] | None:
 
 @lru_cache(maxsize=256)
 def find_layout(model: Any) -> Layout | None:
-    """Return what a model sends, or None for any other class."""
+    """Return the layout of a model, or None for any other class."""
     names = _attribute_names(model)
     if names is None:
         return None

@@ -6,7 +6,7 @@ import re
 import struct
 import sys
 from collections.abc import Callable, Iterable
-from datetime import datetime, timedelta, timezone
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -21,7 +21,7 @@ from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import BudgetError, check
 from nervix_ffi._native.owner import Owner, address_of
-from nervix_ffi._util.times import Duration, Timestamp
+from nervix_ffi._util.times import EPOCH_UTC, Duration, Timestamp
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -30,8 +30,7 @@ if TYPE_CHECKING:
 #: An immutable copy of a row: packed, or in the ``rows`` format if it needs the conversion table.
 RowCopy: TypeAlias = bytes | str
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
-_HELPERS = (as_dict, encode_row, Timestamp, Duration, _EPOCH, timedelta())
+_HELPERS = (as_dict, encode_row, Timestamp, Duration, EPOCH_UTC, timedelta())
 _TOO_LARGE = "the data is too large for one batch; send it in parts"
 
 
@@ -114,8 +113,7 @@ class RowPacker:
 
     def convert_row(self, line: str) -> bytes:
         """Pack the copy of a row that needs the conversion table, or raise DataError."""
-        packed: bytes = self._repack(self._convert({None: line}), 1)[0]
-        return packed
+        return self._repack(self._convert({None: line}), 1)[0]
 
     def _convert(self, lines: dict[Any, str]) -> CData:
         """Convert rows, which are keyed by the numbers that an error should report."""
@@ -128,12 +126,12 @@ class RowPacker:
             row = None if error.row is None else list(lines)[error.row]
             raise type(error)(error.reason, row=row, column=error.column) from None
 
-    def _repack(self, batch: CData, count: int) -> list[Any]:
+    def _repack(self, batch: CData, count: int) -> list[bytes]:
         fields = enumerate(self._schema.fields)
         columns = [read_batch_column(batch, index, field, count) for index, field in fields]
         # The rows now have the names of the fields.
         packer = RowPacker(self._schema, {}) if self._options.get("rename") else self
-        rows = packer.pack_all(to_dicts(columns, count))
+        rows: list[Any] = packer.pack_all(to_dicts(columns, count))
         if str in map(type, rows):
             raise BudgetError(_TOO_LARGE)
         return rows

@@ -17,12 +17,10 @@ _EXACT_TYPES = {bool, int, float, str, bytes, date, timedelta, Decimal}
 
 
 def is_frame(data: object) -> bool:
-    """Return whether the data is a pandas DataFrame."""
     return hasattr(type(data), "iloc") and hasattr(type(data), "columns")
 
 
 def frame_schema(frame: Any) -> Any:
-    """Return the pyarrow schema of a DataFrame."""
     pyarrow = import_pyarrow()
     fields = []
     for name, column in _with_index_columns(frame).items():

@@ -20,22 +20,8 @@ from nervix_ffi._data.models import as_dict, is_secret
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._util.times import Duration, Timestamp, measure_time
 
-_IMMUTABLE = frozenset(
-    {
-        NoneType,
-        bool,
-        int,
-        float,
-        str,
-        bytes,
-        datetime,
-        timedelta,
-        date,
-        Decimal,
-        Timestamp,
-        Duration,
-    }
-)
+_TIMES = {datetime, timedelta, date, Timestamp, Duration}
+_IMMUTABLE = {NoneType, bool, int, float, str, bytes, Decimal} | _TIMES
 _MAX_DEPTH = 64
 _encode_json = json.JSONEncoder(ensure_ascii=False).encode
 _BASE_VALUES: tuple[tuple[type, Callable[[Any], object]], ...] = (

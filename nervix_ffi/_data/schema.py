@@ -86,19 +86,16 @@ class Schema:
         return schema_to_html(self)
 
     def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Schema):
-            return NotImplemented
-        return (self.fields, self.key_fields, self.branch) == (
-            other.fields,
-            other.key_fields,
-            other.branch,
-        )
+        return self._state() == other._state() if isinstance(other, Schema) else NotImplemented
 
     def __hash__(self) -> int:
-        return hash((self.fields, self.key_fields, self.branch))
+        return hash(self._state())
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Schema, (self.fields, self.key_fields, self.branch)
+        return Schema, self._state()
+
+    def _state(self) -> tuple[object, ...]:
+        return self.fields, self.key_fields, self.branch
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -156,11 +153,8 @@ SchemaLike: TypeAlias = str | Schema | ArrowSchemaExporter | type
 
 def _derive_fields(source: Any) -> tuple[Field, ...]:
     """Return the fields for a model class or a table, named as ``load`` matches them."""
-    source_fields = (
-        model_fields(source) if isinstance(source, type) else _table_schema(source).fields
-    )
     fields: dict[str, Field] = {}
-    for field in source_fields:
+    for field in model_fields(source) if isinstance(source, type) else _table_schema(source).fields:
         name = field_name(field.name)
         if name in fields:
             raise InvalidArgumentError(f"several columns would become field {name}; rename them")
@@ -189,11 +183,8 @@ def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
     for field in Schema(source).fields:
         name = encode(field.name, "a field's name")
         outer, *inner = field.levels
-        check(
-            lib.nx_fields_add(
-                handle, name, len(name), outer.type, outer.length, field.nullable, field.sensitive
-            )
-        )
+        flags = field.nullable, field.sensitive
+        check(lib.nx_fields_add(handle, name, len(name), outer.type, outer.length, *flags))
         for level in inner:
             check(lib.nx_fields_element(handle, level.type, level.length))
     return handle
@@ -202,11 +193,8 @@ def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
 def read_schema(schema: CData, lib: Lib = lib) -> Schema:
     """Copy a native schema."""
     branch = call_with_outputs(lib.nx_schema_branch, schema, out="text")
-    return Schema(
-        _read_fields(schema, Part.ROWS, lib),
-        _read_fields(schema, Part.BRANCH_KEY, lib),
-        branch and branch[0],
-    )
+    fields = _read_fields(schema, Part.ROWS, lib)
+    return Schema(fields, _read_fields(schema, Part.BRANCH_KEY, lib), branch and branch[0])
 
 
 def batch_schema(source: SchemaLike) -> Schema:
@@ -242,12 +230,6 @@ def _read_fields(schema: CData, part: Part, lib: Lib) -> tuple[Field, ...]:
         for level in range(count[0]):
             check(lib.nx_schema_field_level(schema, part, index, level, kind, elements))
             levels.append(Level(enum_or_int(Type, kind[0]), elements[0]))
-        fields.append(
-            Field(
-                read_bytes(name, length).decode("utf-8", "replace"),
-                tuple(levels),
-                nullable[0],
-                sensitive[0],
-            )
-        )
+        text = read_bytes(name, length).decode("utf-8", "replace")
+        fields.append(Field(text, tuple(levels), nullable[0], sensitive[0]))
     return tuple(fields)

@@ -12,7 +12,6 @@ import sys
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import takewhile
@@ -39,6 +38,7 @@ _MAGIC_NUMBERS = {
     b"\x28\xb5\x2f\xfd": "zstd",
     b"\x50\x2a\x4d\x18": "zstd",  # The skippable frame that pzstd starts with.
 }
+_DECODING_ERRORS = (EOFError, UnicodeDecodeError, zlib.error, gzip.BadGzipFile)
 _HIVE_NULL = "__HIVE_DEFAULT_PARTITION__"
 
 
@@ -50,8 +50,7 @@ class Partition(NamedTuple):
     needs_field: bool
 
 
-@dataclass(frozen=True)
-class InputFile:
+class InputFile(NamedTuple):
     """A file to read.
 
     Attributes:
@@ -68,7 +67,7 @@ class InputFile:
     open_raw: Callable[[], AbstractContextManager[Any]]
     partitions: Sequence[Partition] = ()
     is_regular: bool = False
-    start: FileStart = FileStart(None, 0)  # noqa: RUF009
+    start: FileStart = FileStart(None, 0)
 
     @contextmanager
     def open(self) -> Iterator[Any]:
@@ -142,9 +141,7 @@ def _is_corruption(error: Exception) -> bool:
     if type(error) is OSError:  # pyarrow reports a bad checksum or page like this.
         return error.errno is None
     arrow_errors = (pyarrow.ArrowException,) if pyarrow else ()
-    return isinstance(
-        error, (EOFError, UnicodeDecodeError, zlib.error, gzip.BadGzipFile, *arrow_errors)
-    )
+    return isinstance(error, _DECODING_ERRORS + arrow_errors)
 
 
 def detect_format(name: str) -> str | None:
@@ -301,9 +298,8 @@ def _list_remote(filesystem: Any, location: str) -> tuple[PurePath, list[PurePat
     if filesystem.get_file_info(location).is_file:
         return pattern, [pattern]
     root = _glob_root(pattern)
-    entries = filesystem.get_file_info(
-        FileSelector(str(root), allow_not_found=True, recursive=True)
-    )
+    selector = FileSelector(str(root), allow_not_found=True, recursive=True)
+    entries = filesystem.get_file_info(selector)
     paths = (PurePosixPath(info.path) for info in entries if info.is_file)
     return root, [path for path in paths if _matches(path.parts, pattern.parts)]
 

@@ -245,7 +245,6 @@ class LoadRecord:
         self._sent.pop(rows.start, None)
 
     def resolve(self, finished: Iterable[tuple[range, SubmissionOutcome]]) -> None:
-        """Record the outcomes of batches."""
         for rows, outcome in finished:
             self._sent[rows.start] = RowRange(rows.start, len(rows), outcome)
         self._advance()
@@ -254,7 +253,7 @@ class LoadRecord:
             self._merge_at = _MIN_MERGE + 2 * len(self._sent)
 
     def check_end(self, count: int) -> None:
-        """Refuse a source whose ``count`` rows end before those that were to be skipped or resent."""
+        """Refuse a source that ends, after ``count`` rows, before those to be skipped or resent."""
         self.source.check_end()
         resumed = *self._kept.values(), *self._resending
         expected = max([self._skipped, *(rows.stop for rows in resumed)])

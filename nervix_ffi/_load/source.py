@@ -36,7 +36,6 @@ class SourceRecord:
 
     @classmethod
     def from_builtins(cls, state: dict[str, Any]) -> SourceRecord:
-        """Rebuild a record from ``to_builtins``."""
         record = cls()
         record._files = [FileStart(*file) for file in state["files"]]
         record._is_listed = state["listed"]

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
 
 class BatchReader:
-    """Reads the source of a load in the calling thread."""
-
     def __init__(self, source: object, splitter: Splitter) -> None:
         if isinstance(source, AsyncIterable) and not isinstance(source, Iterable):
             raise TypeError("a blocking producer cannot load an async iterable; use nervix_ffi.aio")

@@ -27,7 +27,6 @@ class AttemptCounter:
         return count
 
     def discard(self, key: Hashable) -> None:
-        """Forget a key."""
         self._counts.pop(key, None)
 
 

@@ -9,7 +9,7 @@ from datetime import date, datetime, time, timedelta, timezone
 from typing import Any, SupportsIndex, final, overload
 
 _EPOCH = datetime(1970, 1, 1)
-_EPOCH_UTC = _EPOCH.replace(tzinfo=timezone.utc)
+EPOCH_UTC = _EPOCH.replace(tzinfo=timezone.utc)
 _MICROSECOND = timedelta(microseconds=1)
 _DAY_NS = 86_400 * 10**9
 
@@ -162,7 +162,7 @@ class Timestamp(int):
 
     def to_datetime(self) -> datetime:
         """Convert to a ``datetime`` in UTC, rounding down to microseconds."""
-        return _EPOCH_UTC + timedelta(microseconds=self // 1000)
+        return EPOCH_UTC + timedelta(microseconds=self // 1000)
 
     def isoformat(self) -> str:
         """Format as RFC 3339 in UTC, with the 0, 3, 6 or 9 fractional digits that are needed."""

@@ -1,4 +1,4 @@
-"""What pydantic models send: computed, extra and excluded fields, and root values."""
+"""Sending the computed, extra and excluded fields and the root values of pydantic models."""
 
 import pydantic
 import pytest
