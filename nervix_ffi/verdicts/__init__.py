@@ -7,14 +7,8 @@ ON MESSAGE ERROR route, not to the journal. See the recipe "The write journal".
 """
 
 from nervix_ffi._util import publish as _publish
-from nervix_ffi.verdicts._journal import (
-    Write,
-    WriteJournal,
-    WriteRejected,
-    WriteUndetermined,
-    classify_mutation_error,
-)
-from nervix_ffi.verdicts._sender import MUTATION_ERROR_CLASSES
+from nervix_ffi.verdicts._journal import Write, WriteJournal, WriteRejected, WriteUndetermined
+from nervix_ffi.verdicts._sender import MUTATION_ERROR_CLASSES, classify_mutation_error
 from nervix_ffi.verdicts._store import JournalError, Record
 
 __all__ = [

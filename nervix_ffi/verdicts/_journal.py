@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -22,15 +23,7 @@ from nervix_ffi.errors import (
     InvalidArgumentError,
     UnsupportedError,
 )
-from nervix_ffi.verdicts._sender import (
-    IN_FLIGHT,
-    MUTATION_ERROR_CLASSES,
-    Result,
-    Sender,
-    is_usable,
-    logger,
-    name_destination,
-)
+from nervix_ffi.verdicts._sender import IN_FLIGHT, Sender, is_usable, logger, name_destination
 from nervix_ffi.verdicts._store import POLL_S, UNFINISHED, Countdown, JournalFile, Record
 
 #: The clock skew allowed between a client and whatever enforces deadlines.
@@ -46,19 +39,6 @@ _MAX_NS = 2**63 - 1
 _BRIEF_S = 2.0
 
 _UNCOMPENSATED = "state = 'rejected' AND compensation IS NULL"
-
-
-def classify_mutation_error(code: str) -> str:
-    """Classify an error code, as listed in the recipe "The write journal".
-
-    Args:
-        code: The code of a verdict or a record.
-
-    Returns:
-        ``"permanent"`` if the journal rejects writes with this code, otherwise ``"transient"``.
-        Unknown codes are transient, so that they never trigger compensation.
-    """
-    return MUTATION_ERROR_CLASSES.get(code, "transient")
 
 
 class _Verdict(Error):
@@ -319,16 +299,9 @@ class WriteJournal:
         with suppress(DeadlineError):  # With reopen=True, the batch waits in the journal.
             producer.ensure_open(timeout=0)
         write = Write(self, uuid.uuid4().hex)
-        destination = name_destination(producer)
-        self._add(
-            write,
-            producer,
-            destination=destination,
-            kind=kind,
-            note=note,
-            data=data,
-            idempotent=idempotent,
-            expires_at=None if expires_at is None else _to_nanoseconds(expires_at),
+        ends = None if expires_at is None else _to_nanoseconds(expires_at)
+        destination = self._add(
+            write, producer, kind=kind, note=note, data=data, idempotent=idempotent, expires_at=ends
         )
         self._file.until(
             lambda: (
@@ -380,15 +353,8 @@ class WriteJournal:
                 "a journal takes plain commands, one at a time; use session.execute for this"
             )
         write = Write(self, execution.reference)
-        destination = name_destination(session)
-        self._add(
-            write,
-            session,
-            destination=destination,
-            kind=kind,
-            note=note,
-            data=execution.query,
-            idempotent=False,
+        destination = self._add(
+            write, session, kind=kind, note=note, data=execution.query, idempotent=False
         )
         self._file.until(
             lambda: (
@@ -400,15 +366,18 @@ class WriteJournal:
         )
         return write
 
-    def _add(self, write: Write, target: Producer | Session, **columns: object) -> None:
+    def _add(self, write: Write, target: Producer | Session, **columns: object) -> str:
+        """Record a write, and return its destination."""
+        destination = name_destination(target)
         # The insert comes last: from then on, the write needs nothing from the calling thread.
-        self._sender.targets[name_destination(target)] = target
+        self._sender.targets[destination] = target
         self._sender.unsent[write.batch_id] = target
         try:
-            self._file.add(batch_id=write.batch_id, **columns)
+            self._file.add(batch_id=write.batch_id, destination=destination, **columns)
         except Error:
             self._sender.unsent.pop(write.batch_id, None)
             raise
+        return destination
 
     def _can_send(self, target: Producer | Session, destination: str) -> bool:
         return not self._file.closing and is_usable(target, destination)
@@ -543,9 +512,8 @@ class WriteJournal:
         old = "state = 'accepted' AND written_at < :before"
         self._file.remove(old, before=_to_nanoseconds(before))
 
-    def _writes(self, where: str, **params: object) -> list[Write]:
-        ids = self._file.ids(f"{where} ORDER BY number", **params)
-        return [Write(self, batch_id) for batch_id in ids]
+    def _writes(self, where: str) -> list[Write]:
+        return [Write(self, batch_id) for batch_id in self._file.ids(f"{where} ORDER BY number")]
 
     def _send(self) -> None:
         """Run the sending thread."""
@@ -614,28 +582,20 @@ class WriteJournal:
             self._release(process)
             self._file.forget(process)
         old = "state = 'waiting' AND destination GLOB 'domain *' AND written_at < :cutoff"
-        for attempts, result in (
-            ("attempts = 0", Result("expired", "the command could not be sent for 15 minutes")),
-            ("attempts > 0", Result("outcome_unknown", "there was no reply for 15 minutes")),
-        ):
-            cutoff = time.time_ns() - _COMMAND_LIFETIME_NS
-            self._sender.record_all(result, f"{old} AND {attempts}", cutoff=cutoff)
+        retire = partial(self._sender.record_all, cutoff=time.time_ns() - _COMMAND_LIFETIME_NS)
+        retire("expired", "the command could not be sent for 15 minutes", f"{old} AND attempts = 0")
+        retire("outcome_unknown", "there was no reply for 15 minutes", f"{old} AND attempts > 0")
         if self.deadlines_enforced:
-            self._sender.record_all(
-                Result("expired", "its deadline has passed"),
-                "state = 'waiting' AND expires_at <= :cutoff",
-                cutoff=time.time_ns() - 2 * _SKEW_NS,
-            )
+            late = "state = 'waiting' AND expires_at <= :cutoff"
+            cutoff = time.time_ns() - 2 * _SKEW_NS
+            self._sender.record_all("expired", "its deadline has passed", late, cutoff=cutoff)
 
     def _release(self, process: str) -> None:
         """Make the writes of ``process`` available to others. Every step can be repeated."""
+        sent = "state = 'sent' AND process = :owner AND destination GLOB :pattern"
+        reason = "the process that sent it has exited"
         for code, pattern in (("no_answer", "domain *"), ("outcome_unknown", "ingestor *")):
-            self._sender.record_all(
-                Result(code, "the process that sent it has exited"),
-                "state = 'sent' AND process = :owner AND destination GLOB :pattern",
-                owner=process,
-                pattern=pattern,
-            )
+            self._sender.record_all(code, reason, sent, owner=process, pattern=pattern)
         owned = "state IN ('waiting', 'undetermined', 'rejected') AND process = :owner"
         self._file.change("process = NULL", owned, owner=process)
         compensating = "state = 'rejected' AND compensation = :owner"

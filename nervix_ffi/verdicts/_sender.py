@@ -23,6 +23,7 @@ from nervix_ffi import (
     Selector,
     Session,
     SubmissionOutcome,
+    errors,
 )
 from nervix_ffi.enums import (
     Admission,
@@ -30,19 +31,6 @@ from nervix_ffi.enums import (
     EndpointState,
     SubmissionRefusal,
     SubmissionResult,
-)
-from nervix_ffi.errors import (
-    CancelledError,
-    ClosedError,
-    ConnectError,
-    DeadlineError,
-    Error,
-    InvalidArgumentError,
-    MalformedRequest,
-    ProtocolError,
-    ReopenRequiredError,
-    TransportError,
-    UncertainError,
 )
 from nervix_ffi.verdicts._store import POLL_S, JournalFile, Record
 
@@ -89,17 +77,30 @@ _CONNECT_S = 2.0
 
 #: After exactly these errors, another attempt can recover a command (Client manual, E-3).
 _TEMPORARY_ERRORS = (
-    CancelledError,
-    ClosedError,
-    ConnectError,
-    DeadlineError,
-    ProtocolError,
-    TransportError,
-    UncertainError,
+    errors.CancelledError,
+    errors.ClosedError,
+    errors.ConnectError,
+    errors.DeadlineError,
+    errors.ProtocolError,
+    errors.TransportError,
+    errors.UncertainError,
 )
 
 
-class Result(NamedTuple):
+def classify_mutation_error(code: str) -> str:
+    """Classify an error code, as listed in the recipe "The write journal".
+
+    Args:
+        code: The code of a verdict or a record.
+
+    Returns:
+        ``"permanent"`` if the journal rejects writes with this code, otherwise ``"transient"``.
+        Unknown codes are transient, so that they never trigger compensation.
+    """
+    return MUTATION_ERROR_CLASSES.get(code, "transient")
+
+
+class _Result(NamedTuple):
     """The result of one attempt."""
 
     code: str
@@ -133,7 +134,7 @@ class Sender:
         self._commands: dict[Execution, _Attempt] = {}
         self._ended: WeakSet[Producer] = WeakSet()
         #: Kept until they are on disk, which can take a while if the disk is full.
-        self._results: dict[str, Result] = {}
+        self._results: dict[str, _Result] = {}
         self._changed = CancelToken()
         file.on_change = lambda: self._changed.trigger()
 
@@ -144,7 +145,7 @@ class Sender:
 
     def wait(self) -> None:
         """Wait for an outcome or a change of the file, and collect the outcomes."""
-        with suppress(CancelledError, DeadlineError):
+        with suppress(errors.CancelledError, errors.DeadlineError):
             self._selector.wait(timeout=POLL_S, cancel=self._changed)
         self._changed = CancelToken()
         # Look at the connections first: the error that came with a loss may forbid another attempt.
@@ -153,7 +154,7 @@ class Sender:
             for execution, (_, session, started_at) in self._commands.items()
             if time.monotonic() > started_at + _CONNECT_S and session.connection_state != "online"
         ]
-        with suppress(DeadlineError):
+        with suppress(errors.DeadlineError):
             for source in self._selector.wait(timeout=0):
                 if isinstance(source, Execution):
                     self._finish(source, self._read_command(source))
@@ -161,11 +162,11 @@ class Sender:
                     self._collect(source)
         for execution in self._commands.keys() & offline:
             reason = f"the session is {self._commands[execution].session.connection_state}"
-            self._finish(execution, Result("no_answer", reason))
+            self._finish(execution, _Result("no_answer", reason))
 
     def step(self) -> None:
         """Record the outcomes, and start the next write of each destination."""
-        self.record(self._results, IN_FLIGHT)
+        self._record(self._results, IN_FLIGHT)
         self._maintain_producers()
         for batch_id, producer in self._queue_heads(Producer, f"{_QUEUED} AND {_DUE}"):
             # Claiming a batch that cannot be sent would cost two writes to the disk.
@@ -177,7 +178,7 @@ class Sender:
         for batch_id, session in self._queue_heads(Session, _QUEUED, skip=busy):
             if record := self._claim(batch_id):
                 self._start(session, record)
-        self.record(self._results, IN_FLIGHT)
+        self._record(self._results, IN_FLIGHT)
 
     def close(self) -> None:
         """Give up on everything that is still in flight."""
@@ -202,10 +203,10 @@ class Sender:
             if isinstance(target, Producer) and target not in self._ended:
                 try:
                     target.ensure_open(timeout=0)
-                except ReopenRequiredError as error:
+                except errors.ReopenRequiredError as error:
                     self._ended.add(target)
                     logger.warning("the journal needs a new producer for %r: %s", target, error)
-                except Error:
+                except errors.Error:
                     continue  # Still stopped, or closed in the meantime.
 
     def _submit(self, producer: Producer, record: Record) -> None:
@@ -215,10 +216,10 @@ class Sender:
                 self._batches[producer] = InFlight(producer)
             self._selector.add(self._batches[producer])
             self._batches[producer].submit(record.data, record.batch_id, timeout=0)
-        except InvalidArgumentError as error:
-            self._results[record.batch_id] = Result("invalid_batch", str(error))
-        except Error as error:
-            self._results[record.batch_id] = Result("not_sent", str(error))
+        except errors.InvalidArgumentError as error:
+            self._results[record.batch_id] = _Result("invalid_batch", str(error))
+        except errors.Error as error:
+            self._results[record.batch_id] = _Result("not_sent", str(error))
             self._stall(record)
             return
         self.stalled.pop(record.destination, None)
@@ -243,23 +244,23 @@ class Sender:
                 self._selector.add(execution)
                 self._commands[execution] = _Attempt(record, session, time.monotonic())
                 return
-            result = Result("not_sent", "the session has selected another domain")
-        except Error as error:
+            result = _Result("not_sent", "the session has selected another domain")
+        except errors.Error as error:
             result = _classify_command(record, error)
         self._end_attempt(record, result)
 
-    def _read_command(self, execution: Execution) -> Result:
+    def _read_command(self, execution: Execution) -> _Result:
         record = self._commands[execution].record
         try:
             return _classify_command(record, self._selector.outcome(execution))
-        except Error as error:
+        except errors.Error as error:
             return _classify_command(record, error)
 
-    def _finish(self, execution: Execution, result: Result) -> None:
+    def _finish(self, execution: Execution, result: _Result) -> None:
         self._selector.remove(execution)
         self._end_attempt(self._commands.pop(execution).record, result)
 
-    def _end_attempt(self, record: Record, result: Result) -> None:
+    def _end_attempt(self, record: Record, result: _Result) -> None:
         self._results[record.batch_id] = result
         if result.code in ("no_answer", "not_sent"):
             self._stall(record)
@@ -291,7 +292,7 @@ class Sender:
             tick=time.monotonic(),
         )
 
-    def record(self, results: dict[str, Result], where: str, **params: object) -> None:
+    def _record(self, results: dict[str, _Result], where: str, **params: object) -> None:
         """Store the results of the writes that still match ``where``, and clear ``results``."""
 
         def store() -> list[tuple[str, str, str]]:
@@ -321,9 +322,10 @@ class Sender:
                 )
         results.clear()
 
-    def record_all(self, result: Result, where: str, **params: object) -> None:
+    def record_all(self, code: str, reason: str, where: str, **params: object) -> None:
         """Store the same result for every matching write."""
-        self.record(dict.fromkeys(self._file.ids(where, **params), result), where, **params)
+        results = dict.fromkeys(self._file.ids(where, **params), _Result(code, reason))
+        self._record(results, where, **params)
 
 
 def name_destination(target: Producer | Session) -> str:
@@ -335,37 +337,37 @@ def name_destination(target: Producer | Session) -> str:
 
 def is_usable(target: Producer | Session, destination: str) -> bool:
     """Return whether ``target`` can send a write to ``destination`` now."""
-    with suppress(ClosedError):  # Another thread may close it at any point.
+    with suppress(errors.ClosedError):  # Another thread may close it at any point.
         if isinstance(target, Producer):
             return target.state == EndpointState.ACTIVE and target.admission == Admission.OPEN
         return not target.closed and name_destination(target) == destination
     return False
 
 
-def _classify_batch(outcome: SubmissionOutcome) -> Result:
+def _classify_batch(outcome: SubmissionOutcome) -> _Result:
     if outcome.malformed:
-        return Result("malformed_request", str(outcome))
+        return _Result("malformed_request", str(outcome))
     if isinstance(outcome.refusal, SubmissionRefusal):
-        return Result(outcome.refusal.name.lower(), str(outcome))
+        return _Result(outcome.refusal.name.lower(), str(outcome))
     codes: dict[int, str] = {
         SubmissionResult.COMPLETED: "accepted",
         SubmissionResult.PROCESSING_FAILED: "processing_failed",
     }
-    return Result(codes.get(outcome.result, "outcome_unknown"), str(outcome))
+    return _Result(codes.get(outcome.result, "outcome_unknown"), str(outcome))
 
 
-def _classify_command(record: Record, outcome: Outcome | Error) -> Result:
+def _classify_command(record: Record, outcome: Outcome | errors.Error) -> _Result:
     # Only the server's outcome for the reference speaks for earlier attempts too.
     refused_locally = "command_failed" if record.attempts == 1 else "no_answer"
-    if isinstance(outcome, Error):
-        errors: dict[type[Error], str] = {
-            InvalidArgumentError: refused_locally,
-            MalformedRequest: "malformed_request",
+    if isinstance(outcome, errors.Error):
+        codes: dict[type[errors.Error], str] = {
+            errors.InvalidArgumentError: refused_locally,
+            errors.MalformedRequest: "malformed_request",
             **dict.fromkeys(_TEMPORARY_ERRORS, "no_answer"),
         }
-        return Result(errors.get(type(outcome), "outcome_unknown"), str(outcome))
+        return _Result(codes.get(type(outcome), "outcome_unknown"), str(outcome))
     dispositions: dict[int, str] = {
         Disposition.COMPLETED: "accepted",
         Disposition.FAILED: refused_locally if outcome.origin is None else "command_failed",
     }
-    return Result(dispositions.get(outcome.disposition, "outcome_unknown"), str(outcome))
+    return _Result(dispositions.get(outcome.disposition, "outcome_unknown"), str(outcome))

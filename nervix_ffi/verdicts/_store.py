@@ -108,11 +108,12 @@ class Record:
     compensation: str | None
 
 
-_RECORD_COLUMNS = [column.name for column in fields(Record)]
+_RECORD_NAMES = [column.name for column in fields(Record)]
+_RECORD_COLUMNS = ", ".join(_RECORD_NAMES)
 
 
 def _read_record(row: tuple[Any, ...]) -> Record:
-    values = dict(zip(_RECORD_COLUMNS, row))
+    values = dict(zip(_RECORD_NAMES, row))
     for name in ("written_at", "expires_at"):
         if values[name] is not None:
             values[name] = Timestamp(values[name])
@@ -143,8 +144,8 @@ def read_summary(path: str, limit: int) -> tuple[dict[str, int], dict[str, list[
             counts = dict(db.execute("SELECT state, count(*) FROM writes GROUP BY state"))
             oldest = {}
             for name, where in unresolved.items():
-                query = f"SELECT {', '.join(_RECORD_COLUMNS)} FROM writes WHERE {where}"
-                rows = db.execute(f"{query} ORDER BY number LIMIT ?", [limit])
+                query = f"SELECT {_RECORD_COLUMNS} FROM writes WHERE {where} ORDER BY number"
+                rows = db.execute(f"{query} LIMIT ?", [limit])
                 oldest[name] = [_read_record(row) for row in rows]
             return counts, oldest
     except (sqlite3.Error, TypeError, ValueError) as error:  # Damage can be in names and values.
@@ -167,7 +168,6 @@ class Countdown:
         self._end = math.inf if timeout is None else time.monotonic() + timeout
 
     def remaining(self) -> float:
-        """Return the seconds left."""
         return max(0.0, self._end - time.monotonic())
 
 
@@ -262,10 +262,7 @@ class JournalFile:
                     )
                 if self._db is None:
                     self._db = sqlite3.connect(
-                        self.path,
-                        timeout=_BUSY_S,
-                        isolation_level=None,
-                        check_same_thread=False,
+                        self.path, timeout=_BUSY_S, isolation_level=None, check_same_thread=False
                     )
                     self._db.execute("PRAGMA synchronous = FULL")
                 return function(self._db)
@@ -329,7 +326,6 @@ class JournalFile:
         )
 
     def remove(self, where: str, **params: object) -> None:
-        """Delete the matching writes."""
         self._write(f"DELETE FROM writes WHERE {where}", **params)
 
     def select(self, columns: str, where: str, **params: object) -> list[Any]:
@@ -337,14 +333,10 @@ class JournalFile:
         return self._execute(f"SELECT {columns} FROM writes WHERE {where}", **params)
 
     def ids(self, where: str, **params: object) -> list[str]:
-        """Return the IDs of the matching writes."""
         return [batch_id for (batch_id,) in self.select("batch_id", where, **params)]
 
     def records(self, where: str, **params: object) -> list[Record]:
-        """Return the matching writes."""
-        return [
-            _read_record(row) for row in self.select(", ".join(_RECORD_COLUMNS), where, **params)
-        ]
+        return [_read_record(row) for row in self.select(_RECORD_COLUMNS, where, **params)]
 
     def change(self, changes: str, where: str, **params: object) -> bool:
         """Update the matching writes, and return whether there were any."""
@@ -354,12 +346,10 @@ class JournalFile:
         """Update a write and return it, unless another process or thread changed it first."""
 
         def update() -> Record | None:
-            this = "batch_id = :id"
-            if self.closing or not self.change(
-                changes, f"{this} AND {where}", id=batch_id, **params
-            ):
+            unchanged = f"batch_id = :id AND {where}"
+            if self.closing or not self.change(changes, unchanged, id=batch_id, **params):
                 return None
-            return self.records(this, id=batch_id)[0]
+            return self.records("batch_id = :id", id=batch_id)[0]
 
         return self.atomically(update)
 
