@@ -28,6 +28,7 @@ from pathlib import Path
 from nervix_ffi import Error
 from nervix_ffi._util import relaunch_with_library, use_utf8_pipes
 from nervix_ffi.paced_simulation._records import SetupError
+from nervix_ffi.paced_simulation._report import UNIT_NS
 from nervix_ffi.paced_simulation._simulation import NEVER, Interval, Simulation
 from nervix_ffi.testing import LoopbackNode
 
@@ -36,7 +37,6 @@ NXSM_GRAPH = GRAPH.with_suffix(".nspl")
 LEDGER = "paced-simulation-ledger.jsonl"
 EFFECTS = "paced-simulation-effects.jsonl"
 
-UNIT_SECONDS = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 UNIT_BYTES = {"": 1, "bytes": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
 
 #: The limit for counts and sizes, some of which reach the library as 32-bit integers.
@@ -51,7 +51,7 @@ def parse_duration(text: str) -> float:
     match = re.fullmatch(r"(\d+(?:\.\d+)?)(ns|us|ms|s|m|h)", text)
     if match is None:
         raise argparse.ArgumentTypeError(f"expected a duration such as 250ms or 5s, got {text!r}")
-    return min(float(match[1]) * UNIT_SECONDS[match[2]], threading.TIMEOUT_MAX / 2)
+    return min(float(match[1]) * (UNIT_NS[match[2]] / 10**9), threading.TIMEOUT_MAX / 2)
 
 
 def parse_size(text: str) -> int:

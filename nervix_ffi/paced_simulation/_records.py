@@ -22,33 +22,13 @@ class SetupError(Exception):
     """The domain or the files cannot be used for this run."""
 
 
-def format_duration(nanoseconds: int) -> str:
-    """Format a duration in the largest unit that divides it, such as ``100ms``."""
-    for unit, size in (
-        ("h", 3600 * 10**9),
-        ("m", 60 * 10**9),
-        ("s", 10**9),
-        ("ms", 10**6),
-        ("us", 10**3),
-    ):
-        if nanoseconds % size == 0:
-            return f"{nanoseconds // size}{unit}"
-    return f"{nanoseconds}ns"
-
-
-def format_time(nanoseconds: int) -> str:
-    """Format a timestamp as RFC 3339 with 0, 3, 6 or 9 fractional digits."""
-    return Timestamp(nanoseconds).isoformat()
-
-
 def parse_time(text: str) -> Timestamp:
     """Parse an RFC 3339 timestamp into nanoseconds since the Unix epoch."""
     match = RFC3339.fullmatch(text)
     if match is None:
         raise ValueError(f"expected a timestamp such as 2030-01-01T00:00:00Z, got {text!r}")
-    return Timestamp(datetime.fromisoformat(f"{match[1]}+00:00")) + int(
-        (match[2] or "").ljust(9, "0")
-    )
+    fraction_ns = int((match[2] or "").ljust(9, "0"))
+    return Timestamp(datetime.fromisoformat(f"{match[1]}+00:00")) + fraction_ns
 
 
 @dataclass(frozen=True)
@@ -59,7 +39,7 @@ class Reading:
     generation: int
     tick: int
     sensor: str
-    occurred_at: int
+    occurred_at: Timestamp
     value: int
     ingestor: str
     timestamps: str
@@ -67,8 +47,8 @@ class Reading:
 
     def row(self) -> dict[str, Any]:
         """Return the reading as a row for the ingestor."""
-        row = {name: getattr(self, name) for name in ("reading_id", "sensor", "tick", "value")}
-        return {**row, "occurred_at": Timestamp(self.occurred_at)}
+        names = ("reading_id", "sensor", "tick", "value", "occurred_at")
+        return {name: getattr(self, name) for name in names}
 
 
 class JsonLinesFile(ABC):
@@ -147,7 +127,7 @@ class LedgerFile(JsonLinesFile):
         }
         self._readings |= fresh
         self._append(
-            {"record": "reading", **vars(reading), "occurred_at": format_time(reading.occurred_at)}
+            {"record": "reading", **vars(reading), "occurred_at": reading.occurred_at.isoformat()}
             for reading in fresh.values()
         )
 

@@ -8,7 +8,9 @@ from typing import Any
 import nervix_ffi
 from nervix_ffi._util import escape_controls
 from nervix_ffi.enums import ProcessingFailure
-from nervix_ffi.paced_simulation._records import format_duration, format_time
+
+#: The units of durations, from the largest.
+UNIT_NS = {"h": 3600 * 10**9, "m": 60 * 10**9, "s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 
 #: The counters of the summary line, in order.
 SUMMARY = (
@@ -32,6 +34,12 @@ def format_enum(value: Any) -> str:
     return str(getattr(value, "name", value)).lower()
 
 
+def format_duration(nanoseconds: int) -> str:
+    """Format a duration in the largest unit that divides it, such as ``100ms``."""
+    unit = next(unit for unit, size in UNIT_NS.items() if nanoseconds % size == 0)
+    return f"{nanoseconds // UNIT_NS[unit]}{unit}"
+
+
 def report(line: str) -> None:
     """Write a line in one call, so that threads do not interleave."""
     sys.stdout.write((escape_controls(line) if sys.stdout.isatty() else line) + "\n")
@@ -40,12 +48,10 @@ def report(line: str) -> None:
 
 def report_clock(clock: nervix_ffi.ClockReading | nervix_ffi.ClockChanged) -> None:
     line = f"CLOCK generation={clock.generation} state={format_enum(clock.state)}"
-    if clock.pacing is not None:
-        pacing = clock.pacing
+    if (pacing := clock.pacing) is not None:
         line += (
             f" period={format_duration(pacing.period)} skew={format_duration(pacing.skew)}"
-            f" origin={format_time(pacing.logical_origin)}"
-            f" anchor={format_time(pacing.utc_anchor)}"
+            f" origin={pacing.logical_origin.isoformat()} anchor={pacing.utc_anchor.isoformat()}"
             f" rate={str(pacing.time_rate).removesuffix('.0')}"
         )
     report(line)

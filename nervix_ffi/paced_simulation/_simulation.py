@@ -17,25 +17,22 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import groupby
+from operator import attrgetter
 from typing import Any, TypeVar
 
 import nervix_ffi
+from nervix_ffi import Timestamp
 from nervix_ffi.enums import ClockEventKind, ClockState, OpenRefusal, ReopenReason
-from nervix_ffi.paced_simulation._records import (
-    Effects,
-    LedgerFile,
-    Reading,
-    SetupError,
-    format_duration,
-    format_time,
-)
+from nervix_ffi.paced_simulation._records import Effects, LedgerFile, Reading, SetupError
 from nervix_ffi.paced_simulation._report import (
     EMITTER_KEYS,
     INGESTOR_KEYS,
     SUMMARY,
     format_credit,
     format_description,
+    format_duration,
     format_enum,
     report,
     report_clock,
@@ -78,7 +75,7 @@ class GenerationEnded(Exception):
     """The generation has ended. The argument is the reason."""
 
 
-def read_pacing(clock: nervix_ffi.ClockReading) -> tuple[Pacing, tuple[int, int]]:
+def read_pacing(clock: nervix_ffi.ClockReading) -> tuple[Pacing, tuple[Timestamp, Timestamp]]:
     """Return a paced clock's parameters and its current admission window."""
     window = clock.admission_window()
     assert clock.pacing is not None
@@ -297,25 +294,14 @@ class Simulation:
 
     def _start_consumers(self) -> list[threading.Thread]:
         options = self.options
+        delay = options.consumer_delay
         names = [f"output-{number + 1}" for number in range(options.consumers)]
-        self.consumers = dict.fromkeys(
-            ["rejections"] if options.consumer_delay else ["rejections", *names], 0
-        )
-        threads = [
-            self._start(self._consume, "rejections", "rejection", options.rejections, 0.0, NEVER)
-        ]
+        self.consumers = dict.fromkeys(["rejections"] if delay else ["rejections", *names], 0)
+        start = partial(self._start, self._consume)
+        threads = [start("rejections", "rejection", options.rejections, 0.0, NEVER)]
         for name in names:
             leave_after = options.consumer_leave_after if name == names[-1] else NEVER
-            threads.append(
-                self._start(
-                    self._consume,
-                    name,
-                    "reading",
-                    options.emitter,
-                    options.consumer_delay,
-                    leave_after,
-                )
-            )
+            threads.append(start(name, "reading", options.emitter, delay, leave_after))
         return threads
 
     def _consume(
@@ -323,9 +309,8 @@ class Simulation:
     ) -> None:
         """Run a consumer, reopening it as needed. ``kind`` is a key of ``FIELDS``."""
         if delay:
-            report(
-                f"CONSUMER delayed consumer={name} delay={format_duration(round(delay * 10**9))}"
-            )
+            duration = format_duration(round(delay * 10**9))
+            report(f"CONSUMER delayed consumer={name} delay={duration}")
             self._sleep(delay)
         consumer = None
         opened = "opened"
@@ -342,9 +327,8 @@ class Simulation:
             except nervix_ffi.InterruptedReadError:
                 report(f"INTERRUPTED consumer={name}")
             except nervix_ffi.ReopenRequiredError as error:
-                report(
-                    f"CONSUMER reopen_required consumer={name} reason={format_enum(error.reason)}"
-                )
+                reason = format_enum(error.reason)
+                report(f"CONSUMER reopen_required consumer={name} reason={reason}")
                 if error.reason in GENERATION_REASONS and not self.options.follow_generations:
                     return
                 consumer = None
@@ -354,10 +338,8 @@ class Simulation:
             else:
                 with delivery:  # Acknowledges the delivery at its end.
                     self._apply(name, kind, delivery)
-                report(
-                    f"ACK consumer={name} identity={delivery.identity.hex()} "
-                    f"{format_enum(delivery.settlement or 'uncertain')}"
-                )
+                settlement = format_enum(delivery.settlement or "uncertain")
+                report(f"ACK consumer={name} identity={delivery.identity.hex()} {settlement}")
                 taken += 1
         else:
             report(f"CONSUMER left consumer={name}")
@@ -413,11 +395,8 @@ class Simulation:
             self._count(duplicates=duplicates, effects=len(applied))
             return
         for effect in applied:
-            shown = (
-                f"{key}={effect[key]}"
-                for key in ("reading_id", "occurred_at", "error_code", "error_message")
-            )
-            report(" ".join(["REJECTED", *shown]))
+            keys = ("reading_id", "occurred_at", "error_code", "error_message")
+            report(" ".join(["REJECTED", *(f"{key}={effect[key]}" for key in keys)]))
         self._count(duplicates=duplicates, rejection_notices=len(applied))
 
     # The producer
@@ -500,15 +479,11 @@ class Simulation:
 
     def _replay(self, clock: nervix_ffi.ClockReading) -> None:
         """Resubmit the incomplete readings of earlier runs that can still be admitted."""
-        for generation, of_generation in groupby(
-            self.ledger.incomplete, lambda reading: reading.generation
-        ):
+        for generation, group in groupby(self.ledger.incomplete, attrgetter("generation")):
             if generation != self.generation:
-                report(
-                    f"REPLAY skipped generation={generation} readings={len(list(of_generation))}"
-                )
+                report(f"REPLAY skipped generation={generation} readings={len(list(group))}")
                 continue
-            for tick, of_tick in groupby(of_generation, lambda reading: reading.tick):
+            for tick, of_tick in groupby(group, attrgetter("tick")):
                 readings = list(of_tick)
                 # A reading that is timestamped on arrival cannot expire.
                 admissible = [
@@ -547,7 +522,7 @@ class Simulation:
             raise GenerationEnded("generation_changed")
         return clock
 
-    def _tick(self, clock: nervix_ffi.ClockReading, center: int) -> None:
+    def _tick(self, clock: nervix_ffi.ClockReading, center: Timestamp) -> None:
         """Submit the readings of one tick."""
         options = self.options
         pacing, (earliest, latest) = read_pacing(clock)
@@ -572,8 +547,8 @@ class Simulation:
                 readings[0], occurred_at=earliest - pacing.skew - 1, stamp="before_window"
             )
         report(
-            f"SUBMIT tick={tick} occurred_at={format_time(center)} "
-            f"window={format_time(earliest)}..{format_time(latest)}"
+            f"SUBMIT tick={tick} occurred_at={center.isoformat()} "
+            f"window={earliest.isoformat()}..{latest.isoformat()}"
         )
         self._submit(clock, tick, readings, center)
         due = self.counts["inspections"] + 1
@@ -664,12 +639,8 @@ class Simulation:
         with self.changed:  # Its SUBMITTED line comes first.
             self.changed.wait_for(lambda: batch in self.outstanding)
         causes = (outcome.refusal, outcome.defect, outcome.failure, outcome.uncertainty)
-        self._record_outcome(
-            batch.tick,
-            batch.readings,
-            format_enum(outcome.result),
-            *(format_enum(cause) for cause in causes if cause is not None),
-        )
+        details = (format_enum(cause) for cause in causes if cause is not None)
+        self._record_outcome(batch.tick, batch.readings, format_enum(outcome.result), *details)
         with self.changed:
             if outcome.completed and self.options.timestamps == "at":
                 self.notices |= {
@@ -729,7 +700,5 @@ class Simulation:
 
 def build_effect(kind: str, row: dict[str, Any], generation: int) -> dict[str, Any]:
     """Return the effect store's record for a consumed row."""
-    times: dict[str, Any] = {
-        name: format_time(row[name]) for name in ("occurred_at", "admitted_at") if name in row
-    }
+    times = {name: value.isoformat() for name, value in row.items() if isinstance(value, Timestamp)}
     return {"kind": kind, **row, **times, "generation": generation}

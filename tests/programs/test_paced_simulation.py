@@ -21,11 +21,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nervix_ffi import ClockTick
+from nervix_ffi import ClockTick, Timestamp
 from nervix_ffi.paced_simulation import _records
 from nervix_ffi.paced_simulation.__main__ import GRAPH, NXSM_GRAPH, build_parser, choose_files
 from nervix_ffi.paced_simulation._records import SetupError
-from nervix_ffi.paced_simulation._report import INGESTOR_KEYS, format_description
+from nervix_ffi.paced_simulation._report import INGESTOR_KEYS, format_description, format_duration
 from nervix_ffi.paced_simulation._simulation import Interval, Simulation
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S
@@ -715,7 +715,7 @@ metrics:
     ],
 )
 def test_timestamp_format(nanoseconds: int, text: str) -> None:
-    assert _records.format_time(nanoseconds) == text
+    assert Timestamp(nanoseconds).isoformat() == text
     assert _records.parse_time(text) == nanoseconds
 
 
@@ -730,12 +730,12 @@ def test_timestamp_format(nanoseconds: int, text: str) -> None:
     ],
 )
 def test_duration_format(nanoseconds: int, text: str) -> None:
-    assert _records.format_duration(nanoseconds) == text
+    assert format_duration(nanoseconds) == text
 
 
 @given(nanoseconds=st.integers(-(2**63), 2**63 - 1))
 def test_timestamp_round_trip(nanoseconds: int) -> None:
-    assert _records.parse_time(_records.format_time(nanoseconds)) == nanoseconds
+    assert _records.parse_time(Timestamp(nanoseconds).isoformat()) == nanoseconds
 
 
 def test_truncated_line_is_dropped(tmp_path: Path) -> None:
