@@ -79,10 +79,8 @@ def _next_state(session: Session) -> str:
         event = session.next_clock_event(cancel=deadline)
         if isinstance(event, ClockChanged) and event.pacing is not None:
             return f"STATE {_format_clock(event, event.pacing)}"
-        check(
-            isinstance(event, ClockChanged | ClockTick | ClockGap),
-            f"expected a state, got {event!r}",
-        )
+        is_skipped = isinstance(event, ClockChanged | ClockTick | ClockGap)
+        check(is_skipped, f"expected a state, got {event!r}")
 
 
 def _next_tick(session: Session) -> str:

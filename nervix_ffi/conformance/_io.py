@@ -9,17 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from nervix_ffi import (
-    Batch,
-    Consumer,
-    Delivery,
-    InterruptedReadError,
-    InvalidArgumentError,
-    Producer,
-    RejectedError,
-    Submission,
-    Timestamp,
-)
+from nervix_ffi import Batch, Consumer, Delivery, Producer, Submission, Timestamp
 from nervix_ffi.conformance._checks import (
     TIMEOUT_S,
     ProbeSettings,
@@ -30,6 +20,7 @@ from nervix_ffi.conformance._checks import (
     expect_error,
 )
 from nervix_ffi.conformance._format import format_enum, format_field, format_rows
+from nervix_ffi.errors import InterruptedReadError, InvalidArgumentError, RejectedError
 
 INPUT_FIELDS = """
     id U32, tenant STRING, u8v U8, i8v I8, u16v U16, i16v I16, u32v U32, i32v I32, u64v U64,
@@ -209,14 +200,6 @@ def _report_outcome(submission: Submission) -> str:
     return "OUTCOME " + " ".join(format_enum(cause) for cause in causes if cause is not None)
 
 
-def _max_unsigned(bits: int) -> int:
-    return int(2**bits - 1)
-
-
-def _max_signed(bits: int) -> int:
-    return int(2 ** (bits - 1) - 1)
-
-
 def _plain_row(number: int) -> dict[str, Any]:
     return {
         "id": number,
@@ -241,39 +224,31 @@ def _plain_row(number: int) -> dict[str, Any]:
 
 def _extreme_rows() -> list[dict[str, Any]]:
     """Return rows with the boundary values of every type."""
-    largest = {f"u{bits}v": _max_unsigned(bits) for bits in (8, 16, 32, 64)} | {
-        f"i{bits}v": _max_signed(bits) for bits in (8, 16, 32, 64)
+    largest = {
+        **{f"u{bits}v": 2**bits - 1 for bits in (8, 16, 32, 64)},
+        **{f"i{bits}v": 2 ** (bits - 1) - 1 for bits in (8, 16, 32, 64)},
+        "f32v": struct.unpack(">f", bytes.fromhex("7f7fffff"))[0],
+        "f64v": sys.float_info.max,
+        "text": "h\u00e9llo \u4e16\u754c \U0001f680",
+        "raw": bytes.fromhex("00fffe8000"),
+        "at": Timestamp(2**63 - 1),
+        "maybe": None,
+        "tags": ["a", "", "h\u00e9llo"],
+        "grid": [[1, -2], [2**15 - 1, -(2**15)]],
+        "spans": [[Timestamp(-(2**63)), Timestamp(2**63 - 1)]],
     }
-    smallest = {f"u{bits}v": 0 for bits in (8, 16, 32, 64)} | {
-        f"i{bits}v": -_max_signed(bits) - 1 for bits in (8, 16, 32, 64)
+    smallest = {
+        **{f"u{bits}v": 0 for bits in (8, 16, 32, 64)},
+        **{f"i{bits}v": -(2 ** (bits - 1)) for bits in (8, 16, 32, 64)},
+        "f32v": -0.0,
+        "f64v": 5e-324,
+        "flag": False,
+        "text": "a\0b",
+        "raw": b"",
+        "at": Timestamp(-(2**63)),
+        "maybe": 0,
+        "tags": [],
+        "grid": [[0, 0], [0, 0]],
+        "spans": None,
     }
-    return [
-        _plain_row(1)
-        | largest
-        | {
-            "f32v": struct.unpack(">f", bytes.fromhex("7f7fffff"))[0],
-            "f64v": sys.float_info.max,
-            "text": "h\u00e9llo \u4e16\u754c \U0001f680",
-            "raw": bytes.fromhex("00fffe8000"),
-            "at": Timestamp(_max_signed(64)),
-            "maybe": None,
-            "tags": ["a", "", "h\u00e9llo"],
-            "grid": [[1, -2], [_max_signed(16), -_max_signed(16) - 1]],
-            "spans": [[Timestamp(-_max_signed(64) - 1), Timestamp(_max_signed(64))]],
-        },
-        _plain_row(2)
-        | smallest
-        | {
-            "f32v": -0.0,
-            "f64v": 5e-324,
-            "flag": False,
-            "text": "a\0b",
-            "raw": b"",
-            "at": Timestamp(-_max_signed(64) - 1),
-            "maybe": 0,
-            "tags": [],
-            "grid": [[0, 0], [0, 0]],
-            "spans": None,
-        },
-        _plain_row(3),
-    ]
+    return [_plain_row(1) | largest, _plain_row(2) | smallest, _plain_row(3)]
