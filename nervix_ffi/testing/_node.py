@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import math
 import os
@@ -13,7 +12,9 @@ import time
 import urllib.parse
 import weakref
 from collections.abc import Iterable, Sequence
+from contextlib import closing
 from dataclasses import replace
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -58,11 +59,8 @@ def binary() -> Path:
     override = os.environ.get(VARIABLE)
     path = Path(override) if override else _PACKAGED
     if not path.is_file():
-        where = (
-            f"named by {VARIABLE}"
-            if override
-            else f"part of this package; {VARIABLE} can name another"
-        )
+        packaged = f"part of this package; {VARIABLE} can name another"
+        where = f"named by {VARIABLE}" if override else packaged
         raise LoopbackError(
             f"there is no loopback node at {path} ({where}); install the package to build it"
         )
@@ -121,20 +119,14 @@ class LoopbackNode:
     ) -> None:
         if isinstance(nodes, str | os.PathLike):
             raise TypeError("the first argument is the number of nodes; pass a graph as load=")
-        #: Default arguments of ``connect``.
-        self._credentials: dict[str, Any] = (
-            {"username": user, "password": password} if password is not None else {}
-        )
-        if tls_cert is not None:
-            self._credentials["ca_file"] = os.path.abspath(tls_cert)
-        command = [
-            str(binary()),
-            "--listen",
-            "127.0.0.1:0",
-            "--nodes",
-            str(nodes),
-            "--exit-with-parent",
-        ]
+        #: Defaults for ``connect``. Empty values hide variables that are meant for another server.
+        self._credentials: dict[str, Any] = {
+            "username": "" if password is None else user,
+            "password": password or "",
+            "ca_file": "" if tls_cert is None else os.path.abspath(tls_cert),
+        }
+        command = [str(binary()), "--listen", "127.0.0.1:0", "--exit-with-parent"]
+        command += ["--nodes", str(nodes)]
         # Other users can read the node's arguments, but not its environment.
         accounts = json.dumps({} if password is None else {user: password})
         for option, file in (("--tls-cert", tls_cert), ("--tls-key", tls_key)):
@@ -220,20 +212,17 @@ class LoopbackNode:
             # Every valid CREATE of another kind is either supported or already left out.
             if feature and head.verb == "create" and head.kind in ("ingestor", "emitter"):
                 graph.omit(head, lacks)
-                return
-            if feature and head.verb == "alter" and head.kind:
+            elif feature and head.verb == "alter" and head.kind:
                 graph.omit_change(head, f"{lacks}, and keeps the original definition")
-                return
-            if feature and head.verb == "start":
+            elif feature and head.verb == "start":
                 graph.omit_change(head, f"{lacks}, and starts now at the normal rate")
                 self._load(graph, replace(statement, text="START;"), domain)
-                return
-            if feature and " ".join(outline.words).startswith(feature.lower()):
+            elif feature and " ".join(outline.words).startswith(feature.lower()):
                 graph.omit_statement(outline, "needs a Nervix server")
-                return
-            location = f"{graph.file or 'load'}:{statement.line}"
-            reason = redact(str(error), statement.text)
-            raise LoopbackError(f"cannot load the graph: {location}: {head}: {reason}") from None
+            else:
+                location = f"{graph.file or 'load'}:{statement.line}: {head}"
+                reason = redact(str(error), statement.text)
+                raise LoopbackError(f"cannot load the graph: {location}: {reason}") from None
 
     def __enter__(self) -> LoopbackNode:
         return self
@@ -282,7 +271,7 @@ class LoopbackNode:
     @property
     def environ(self) -> dict[str, str]:
         """The environment variables that point ``nervix_ffi.connect()`` at this node."""
-        return environ_for(self.uri, domain=self.domain, **self._credentials)
+        return environ_for(server=self.uri, domain=self.domain, **self._credentials)
 
     def connect(self, **options: Any) -> Session:
         """Open a blocking session to the first node, with its credentials and ``domain``.
@@ -290,9 +279,7 @@ class LoopbackNode:
         Args:
             **options: Arguments for ``nervix_ffi.connect``, which override those defaults.
         """
-        # Empty values hide the variables, which may be meant for another server.
-        defaults = {"domain": self.domain or "", "username": "", "password": "", "ca_file": ""}
-        return connect(self.uri, **{**defaults, **self._credentials, **options})
+        return connect(self.uri, **{"domain": self.domain or "", **self._credentials, **options})
 
     def publish(
         self, relay: str, data: BatchData, *, domain: str | None = None, cast: bool = False
@@ -317,9 +304,8 @@ class LoopbackNode:
             raise LoopbackError(
                 "the node has no domain, or several, and its script selects none: pass domain="
             )
-        action = "publish?" + urllib.parse.urlencode(
-            {"domain": domain.lower(), "relay": relay.lower()}
-        )
+        query = urllib.parse.urlencode({"domain": domain.lower(), "relay": relay.lower()})
+        action = f"publish?{query}"
         schema = batch_schema(self._request("GET", action)["fields"])
         return self._request("POST", action, to_batch(schema, data, cast).ipc)
 
@@ -366,11 +352,9 @@ class LoopbackNode:
                 ``parked_reads``, ``blocked_publications`` and ``held``: current counts.
             * ``violations`` and ``forbidden_in_transaction``: protocol errors by clients.
         """
-        return (
-            self._request("GET", "counts")
-            if references is None
-            else self.control("counts", references=list(references))
-        )
+        if references is None:
+            return self._request("GET", "counts")
+        return self.control("counts", references=list(references))
 
     def transactions(self) -> list[dict[str, Any]]:
         """Return every transaction, with its state, owner and statements."""
@@ -404,35 +388,22 @@ class LoopbackNode:
         return self.control("wait", timeout_ms=math.ceil(timeout * 1000), **only, **counts)
 
     def _request(
-        self,
-        method: str,
-        action: str,
-        body: bytes | memoryview | None = None,
+        self, method: str, action: str, body: bytes | memoryview | None = None
     ) -> dict[str, Any]:
-        host = self._control.hostname or "127.0.0.1"
-        connection = http.client.HTTPConnection(
-            host, self._control.port, timeout=_CONTROL_TIMEOUT_S
-        )
         try:
-            connection.request(
-                method,
-                f"{self._control.path.rstrip('/')}/{action}",
-                body,
-            )
-            response = connection.getresponse()
-            data = response.read()
-            status = response.status
+            with closing(HTTPConnection(self._control.netloc, timeout=_CONTROL_TIMEOUT_S)) as http:
+                http.request(method, f"{self._control.path.rstrip('/')}/{action}", body)
+                response = http.getresponse()
+                data = response.read()
         except OSError as error:
             raise LoopbackError(
                 f"the control endpoint does not answer {action}: {error}"
             ) from error
-        finally:
-            connection.close()
         reply: dict[str, Any] = json.loads(data) if data else {}
-        if status >= 400:
+        if response.status >= 400:
             raise LoopbackError(
                 f"the node refused {action.partition('?')[0]}: {reply.get('error', reply)}",
-                status,
+                response.status,
                 reply.get("unsupported"),
             )
         return reply

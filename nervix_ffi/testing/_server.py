@@ -40,9 +40,8 @@ class ScratchDomain:
         self, server: str, *, load: str | os.PathLike[str] | None = None, timeout: float = 10.0
     ) -> None:
         source = "START;" if load is None else load
-        graph = IsolatedGraph(
-            source, loopback=False, start=True, suffix=f"_{uuid.uuid4().hex[:12]}"
-        )
+        suffix = f"_{uuid.uuid4().hex[:12]}"
+        graph = IsolatedGraph(source, loopback=False, start=True, suffix=suffix)
         # Resolved once, because the test may change the environment or its working directory.
         settings = read_settings(server, domain=None, username=None, password=None, ca_file=None)
         self._options: dict[str, Any] = {
@@ -81,7 +80,7 @@ class ScratchDomain:
     @property
     def environ(self) -> dict[str, str]:
         """The environment variables that point ``nervix_ffi.connect()`` at ``domain``."""
-        return environ_for(self._addresses, domain=self.domain, **self._options)
+        return environ_for(server=self._addresses, domain=self.domain, **self._options)
 
     def connect(self, **options: Any) -> Session:
         """Open a session in ``domain``. ``options`` are passed to ``nervix_ffi.connect``."""
@@ -109,19 +108,6 @@ def _force_stop(session: Session, timeout: float) -> None:
         session.execute("STOP;", timeout=timeout)  # Older servers lack the clause, and never wait.
 
 
-def environ_for(
-    server: str,
-    *,
-    domain: str | None,
-    username: str | None = None,
-    password: str | None = None,
-    ca_file: str | os.PathLike[str] | None = None,
-) -> dict[str, str]:
-    """Return every variable that ``connect`` reads. An empty one hides an inherited value."""
-    return {
-        "NERVIX_SERVER": server,
-        "NERVIX_DOMAIN": domain or "",
-        "NERVIX_USERNAME": username or "",
-        "NERVIX_PASSWORD": password or "",
-        "NERVIX_CA_FILE": os.fspath(ca_file or ""),
-    }
+def environ_for(**settings: str | None) -> dict[str, str]:
+    """Return the variables for arguments of ``connect``. An empty one hides an inherited value."""
+    return {f"NERVIX_{name.upper()}": value or "" for name, value in settings.items()}
