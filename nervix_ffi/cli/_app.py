@@ -14,15 +14,15 @@ from typing import Any
 import click
 
 from nervix_ffi import errors
+from nervix_ffi._plexus.statements import split_script
 from nervix_ffi._util.platform import is_broken_pipe
 from nervix_ffi.cli._common import (
     FAILED,
     INTERRUPTED,
-    as_json,
     exit_status,
     fail,
     is_uncertain,
-    with_connection,
+    with_common_options,
     with_reference,
 )
 
@@ -52,6 +52,8 @@ COMMANDS = {
     },
 }
 
+_MODULES = {name: module for section in COMMANDS.values() for name, (module, _) in section.items()}
+
 EPILOG = """\b
 Examples:
   nervix node trips.csv              run a loopback node with a graph for this file
@@ -78,23 +80,20 @@ class Commands(click.Group):
     """Imports commands lazily and maps exceptions to exit statuses."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return [name for section in COMMANDS.values() for name in section]
+        return list(_MODULES)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        for section in COMMANDS.values():
-            if cmd_name in section:
-                command: click.Command = getattr(
-                    import_module(f"nervix_ffi.cli._{section[cmd_name][0]}"), cmd_name
-                )
-                return command
-        return None
+        if cmd_name not in _MODULES:
+            return None
+        module = import_module(f"nervix_ffi.cli._{_MODULES[cmd_name]}")
+        command: click.Command = getattr(module, cmd_name)
+        return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         for title, section in COMMANDS.items():
+            rows = [(name, summary) for name, (_, summary) in section.items()]
             with formatter.section(title):
-                formatter.write_dl(
-                    [(name, summary) for name, (_, summary) in section.items()], col_max=10
-                )
+                formatter.write_dl(rows, col_max=10)
 
     def invoke(self, ctx: click.Context) -> Any:
         # Treat SIGTERM like Ctrl-C, so that output files are finished.
@@ -127,16 +126,9 @@ def _describe_uncertainty(error: BaseException) -> str:
 @click.version_option(package_name="nervix-ffi")
 @click.option("-c", "statements", metavar="STATEMENTS", help="Run statements.")
 @with_reference
-@as_json
-@with_connection
+@with_common_options
 @click.pass_context
-def nervix(
-    ctx: click.Context,
-    connect_options: dict[str, Any],
-    statements: str | None,
-    reference: str | None,
-    json: bool,
-) -> None:
+def nervix(ctx: click.Context, statements: str | None, reference: str | None, json: bool) -> None:
     """Run statements on a Nervix cluster, and send or watch its rows.
 
     Without a command, this opens a shell. Use COMMAND --help for details.
@@ -154,14 +146,14 @@ def nervix(
     if statements is None and sys.stdin.isatty():
         from nervix_ffi.cli._shell import shell
 
-        shell(connect_options)
+        shell()
         return
     from nervix_ffi.cli._scripts import run_script
 
     if statements is None:
         statements = sys.stdin.read().removeprefix("\N{BYTE ORDER MARK}")
-    run_script(connect_options, statements, json, reference)
+    run_script(split_script(statements + "\n"), json, reference)
 
 
 # click uses these names for "Did you mean" suggestions.
-nervix.commands = dict.fromkeys(nervix.list_commands(click.Context(nervix)), nervix)
+nervix.commands = dict.fromkeys(_MODULES, nervix)

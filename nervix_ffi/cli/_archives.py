@@ -19,13 +19,12 @@ from nervix_ffi._native.library import library
 from nervix_ffi._native.partial import reported
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome
-from nervix_ffi.cli._common import as_json, open_session, with_connection, with_reference
+from nervix_ffi.cli._common import open_session, with_common_options, with_reference
 from nervix_ffi.cli._output import err, make_table, out, print_json, print_status, show_outcome
 from nervix_ffi.cli._resume import prepare, resumable
 
 
 def _transfer(
-    connect_options: dict[str, Any],
     title: str,
     query: str,
     reference: str | None,
@@ -41,7 +40,7 @@ def _transfer(
         TimeElapsedColumn(),
     )
     with (
-        open_session(connect_options, needs_domain=needs_domain) as session,
+        open_session(needs_domain=needs_domain) as session,
         resumable(session) if can_resume else nullcontext(),
         Progress(*columns, console=err, disable=not err.is_terminal) as bar,
     ):
@@ -70,14 +69,11 @@ def _show(outcome: Outcome, json: bool) -> None:
 @click.argument("resource")
 @click.argument("folder", type=click.Path(exists=True, file_okay=False))
 @with_reference
-@as_json
-@with_connection
-def upload(
-    connect_options: dict[str, Any], resource: str, folder: str, reference: str | None, json: bool
-) -> None:
+@with_common_options
+def upload(resource: str, folder: str, reference: str | None, json: bool) -> None:
     """Upload FOLDER as a new version of RESOURCE."""
     query = bind_params(f"UPLOAD RESOURCE {identifier(resource, 'resource')} VERSION $1;", [folder])
-    _show(_transfer(connect_options, f"Uploading {folder}", query, reference), json)
+    _show(_transfer(f"Uploading {folder}", query, reference), json)
 
 
 @click.command()
@@ -85,15 +81,9 @@ def upload(
 @click.option("--cluster", is_flag=True, help="Back up all domains and users.")
 @click.option("--without-resources", is_flag=True, help="Leave out uploaded resources.")
 @with_reference
-@as_json
-@with_connection
+@with_common_options
 def backup(
-    connect_options: dict[str, Any],
-    file: str,
-    cluster: bool,
-    without_resources: bool,
-    reference: str | None,
-    json: bool,
+    file: str, cluster: bool, without_resources: bool, reference: str | None, json: bool
 ) -> None:
     """Back up a domain to FILE, or to standard output if FILE is -.
 
@@ -104,12 +94,7 @@ def backup(
     template = f"BACKUP {scope} TO $1{' WITHOUT RESOURCES' * without_resources};"
     if file != "-":
         query = bind_params(template, [file])
-        _show(
-            _transfer(
-                connect_options, f"Saving to {file}", query, reference, needs_domain=not cluster
-            ),
-            json,
-        )
+        _show(_transfer(f"Saving to {file}", query, reference, needs_domain=not cluster), json)
         return
     if json or reference is not None or sys.stdout.isatty():
         raise click.UsageError("A backup to - needs a pipe, and excludes --json and --reference.")
@@ -117,9 +102,7 @@ def backup(
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "backup")
         query = bind_params(template, [str(path)])
-        outcome = _transfer(
-            connect_options, "Saving", query, None, needs_domain=not cluster, can_resume=False
-        )
+        outcome = _transfer("Saving", query, None, needs_domain=not cluster, can_resume=False)
         with path.open("rb") as archive:
             shutil.copyfileobj(archive, sys.stdout.buffer)
         sys.stdout.buffer.flush()
@@ -141,10 +124,8 @@ def backup(
 @click.option("--resume", is_flag=True, help="Start the domains that were running.")
 @click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
 @with_reference
-@as_json
-@with_connection
+@with_common_options
 def restore(
-    connect_options: dict[str, Any],
     file: str,
     source: str | None,
     name: str | None,
@@ -181,6 +162,4 @@ def restore(
         "WITHOUT SOURCE OFFSETS" * without_source_offsets,
     )
     query = bind_params(f"RESTORE {' '.join(filter(None, clauses))};", [file])
-    _show(
-        _transfer(connect_options, f"Restoring {file}", query, reference, needs_domain=False), json
-    )
+    _show(_transfer(f"Restoring {file}", query, reference, needs_domain=False), json)

@@ -77,28 +77,39 @@ def exit_status(error: errors.Error) -> int:
     return FAILED
 
 
-OPTIONS = (
-    click.option(
+def _store(ctx: click.Context, option: click.Parameter, value: object) -> None:
+    """Keep a connection option for ``open_session``. It may precede or follow the subcommand."""
+    options = ctx.ensure_object(dict)
+    if value is not None:
+        options[option.name] = value
+
+
+_connection_option = functools.partial(click.option, callback=_store, expose_value=False)
+
+as_json = click.option("--json", is_flag=True, help="Print JSON.")
+
+_COMMON_OPTIONS = (
+    as_json,
+    _connection_option(
         "-s",
         "--server",
         metavar="ADDRESS",
         help="The server, for example node-1 or https://node-1:47391.",
     ),
-    click.option(
+    _connection_option(
         "-d", "--domain", metavar="NAME", help="The domain. Optional if there is only one."
     ),
-    click.option(
+    _connection_option(
         "-u",
         "--user",
+        "username",
         metavar="NAME",
         help="The username. The password comes from NERVIX_PASSWORD or a prompt.",
     ),
-    click.option(
-        "--ca-file",
-        metavar="FILE",
-        help="CA certificates for verifying the server.",
+    _connection_option(
+        "--ca-file", metavar="FILE", help="CA certificates for verifying the server."
     ),
-    click.option(
+    _connection_option(
         "--timeout",
         metavar="SECONDS",
         type=click.FloatRange(min=0, min_open=True),
@@ -112,26 +123,10 @@ with_reference = click.option(
     help="Resume an interrupted command by its reference, without running it twice.",
 )
 
-as_json = click.option("--json", is_flag=True, help="Print JSON.")
 
-
-def with_connection(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the connection options to a command, passed as a dict in its first argument."""
-
-    @functools.wraps(function)
-    @click.pass_context
-    def command(ctx: click.Context, *arguments: Any, **values: Any) -> Any:
-        overrides = {
-            name: values.pop(name) for name in ("server", "domain", "user", "ca_file", "timeout")
-        }
-        # The options may also precede the subcommand.
-        ctx.obj = {
-            **(ctx.obj or {}),
-            **{name: value for name, value in overrides.items() if value is not None},
-        }
-        return function(ctx.obj, *arguments, **values)
-
-    for option in reversed(OPTIONS):
+def with_common_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--json``, and the options that ``open_session`` reads."""
+    for option in reversed(_COMMON_OPTIONS):
         command = option(command)
     return command
 
@@ -151,18 +146,15 @@ def _report_slow_connect() -> Iterator[None]:
         timer.cancel()
 
 
-def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) -> Session:
-    """Connect with the options of ``with_connection``, selecting the only domain by default."""
+def open_session(*, needs_domain: bool = True) -> Session:
+    """Connect with the command line's options, selecting the only domain by default."""
     from nervix_ffi.cli._output import show_log
 
     show_log()
-    settings = read_settings(
-        connect_options.get("server"),
-        domain=connect_options.get("domain"),
-        username=connect_options.get("user"),
-        password=None,
-        ca_file=connect_options.get("ca_file"),
-    )
+    options = click.get_current_context().obj
+    target = {name: options.get(name) for name in ("server", "domain", "username", "ca_file")}
+    timeout = options.get("timeout")
+    settings = read_settings(**target, password=None)
     password = None
     if settings.username is not None and settings.password is None:
         if not sys.stdin.isatty():
@@ -171,36 +163,29 @@ def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) 
     try:
         with _report_slow_connect():
             session = connect(
-                connect_options.get("server"),
-                username=connect_options.get("user"),
+                **target,
                 password=password,
-                domain=connect_options.get("domain"),
-                ca_file=connect_options.get("ca_file"),
-                request_timeout=connect_options.get("timeout"),
-                retry_timeout=connect_options.get("timeout"),
-                archive_timeout=connect_options.get("timeout"),
-                timeout=connect_options.get("timeout"),
+                request_timeout=timeout,
+                retry_timeout=timeout,
+                archive_timeout=timeout,
+                timeout=timeout,
             )
     except errors.DeadlineError as error:
         raise errors.ConnectError(str(error)) from error
     except errors.ConnectError as error:
         if error.unauthenticated and settings.username is None and sys.stdin.isatty():
-            return open_session(
-                {**connect_options, "user": DEFAULT_USER}, needs_domain=needs_domain
-            )
+            options["username"] = DEFAULT_USER
+            return open_session(needs_domain=needs_domain)
         raise
     # An empty --domain selects none, to resume a command that was sent without one.
-    wants_domain = session.domain is None and (needs_domain or connect_options.get("domain") != "")
+    wants_domain = session.domain is None and (needs_domain or target["domain"] != "")
     if wants_domain and has_extension("nxx_outcome_domains"):
         names = [domain.name for domain in session.domains()]
         if len(names) == 1:
             session.use(names[0])
         elif needs_domain:
             session.close()
-            hint = (
-                f"there are {', '.join(names)}. Name one with --domain"
-                if names
-                else "there is none yet"
-            )
+            choice = f"there are {', '.join(names)}. Name one with --domain"
+            hint = choice if names else "there is none yet"
             fail(f"Which domain? On this server {hint}.", FAILED)
     return session

@@ -8,7 +8,6 @@ from collections import OrderedDict
 from contextlib import nullcontext, suppress
 from operator import itemgetter
 from pathlib import Path
-from typing import Any
 
 import click
 from rich.text import Text
@@ -16,14 +15,7 @@ from rich.text import Text
 from nervix_ffi import DeadlineError, Delivery
 from nervix_ffi._load.options import FORMATS, TEXT_FORMATS
 from nervix_ffi._util.platform import sync_directory
-from nervix_ffi.cli._common import (
-    INTERRUPTED,
-    StopSignals,
-    as_json,
-    fail,
-    open_session,
-    with_connection,
-)
+from nervix_ffi.cli._common import INTERRUPTED, StopSignals, fail, open_session, with_common_options
 from nervix_ffi.cli._file_writer import FileWriter
 from nervix_ffi.cli._output import err, out, print_json, print_status
 
@@ -103,10 +95,8 @@ class _Folder:
     type=click.IntRange(1),
     help="The most bytes that the server assigns ahead. 8 MiB or one batch by default.",
 )
-@as_json
-@with_connection
+@with_common_options
 def consume(
-    connect_options: dict[str, Any],
     emitter: str,
     output: str | None,
     file_format: str,
@@ -128,7 +118,7 @@ def consume(
     if to_stdout and file_format not in TEXT_FORMATS:
         raise click.UsageError(f"-o - needs one of the formats {', '.join(TEXT_FORMATS)}.")
     with (
-        open_session(connect_options) as session,
+        open_session() as session,
         session.open_consumer(
             emitter, fields, credit_batches=credit_batches, credit_bytes=credit_bytes
         ) as consumer,

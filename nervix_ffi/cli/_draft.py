@@ -56,7 +56,7 @@ def draft_graph(sources: Sequence[str], options: ReadOptions, *, header: bool = 
 @click.option(
     "--header", is_flag=True, help="The first line is the header, even if it looks like data."
 )
-@with_read_options(conversion=False)
+@with_read_options
 def draft(sources: tuple[str, ...], header: bool, options: ReadOptions) -> None:
     """Print a graph for the rows of files, folders, globs or URLs.
 

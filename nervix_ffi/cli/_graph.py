@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 from rich.text import Text
@@ -11,7 +10,7 @@ from rich.tree import Tree
 
 from nervix_ffi._results.graph import Graph, GraphNode
 from nervix_ffi._util.text import printable
-from nervix_ffi.cli._common import as_json, open_session, with_connection
+from nervix_ffi.cli._common import open_session, with_common_options
 from nervix_ffi.cli._output import out, print_json
 
 _COLOURS = {"relay": "cyan", "ingestor": "green", "emitter": "magenta"}
@@ -49,17 +48,14 @@ def render_tree(graph: Graph) -> Tree:
     "--format", "syntax", type=click.Choice(["mermaid", "dot"]), help="Export instead of drawing."
 )
 @click.option("-o", "--output", metavar="FILE", help="Export to a .mmd or .dot file.")
-@as_json
-@with_connection
-def graph(
-    connect_options: dict[str, Any], syntax: str | None, output: str | None, json: bool
-) -> None:
+@with_common_options
+def graph(syntax: str | None, output: str | None, json: bool) -> None:
     """Draw the dataflow graph of a domain, or export it as Mermaid or DOT."""
     if json and (syntax or output):
         raise click.UsageError("--json cannot be combined with --format or --output.")
     if output and not (syntax := syntax or _SUFFIXES.get(Path(output).suffix.lower())):
         raise click.UsageError("Name a .mmd or .dot file, or pass --format.")
-    with open_session(connect_options) as session:
+    with open_session() as session:
         dataflow = session.graph()
     if json:
         nodes = [node._asdict() for node in dataflow.nodes]

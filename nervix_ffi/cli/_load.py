@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,9 +14,10 @@ from rich.progress import BarColumn, Progress, ProgressColumn, Task, TextColumn
 from rich.text import Text
 
 from nervix_ffi import DataError, LoadResult, ReadOptions
+from nervix_ffi._load.options import UNITS
 from nervix_ffi._load.paths import find_files
 from nervix_ffi._util.text import printable
-from nervix_ffi.cli._common import FAILED, UNKNOWN, as_json, open_session, with_connection
+from nervix_ffi.cli._common import FAILED, UNKNOWN, open_session, with_common_options
 from nervix_ffi.cli._output import err, out, pluralize, print_json, print_status
 from nervix_ffi.cli._read_options import with_read_options
 
@@ -67,11 +69,16 @@ def _progress_bar(name: str) -> Iterator[Callable[[int, int | None], None] | Non
 )
 @click.option("--ordered", is_flag=True, help="Keep the rows in order. This is slower.")
 @click.option("--dry-run", is_flag=True, help="Send nothing, and list the first 20 errors.")
-@with_read_options(conversion=True)
-@as_json
-@with_connection
+@with_read_options
+@click.option(
+    "--epoch-unit", type=click.Choice(UNITS), help="The unit of numbers in DATETIME fields."
+)
+@click.option(
+    "--duration-unit", type=click.Choice(UNITS), help="The unit of numbers in DURATION fields."
+)
+@click.option("--ignore-extra", is_flag=True, help="Drop columns that match no field.")
+@with_common_options
 def load(
-    connect_options: dict[str, Any],
     ingestor: str,
     sources: tuple[str, ...],
     fields: str | None,
@@ -96,44 +103,31 @@ def load(
         except FileNotFoundError as error:
             raise click.UsageError(f"{error.strerror}: {error.filename}") from None
     names = list(map(_display_name, sources))
-    results: list[LoadResult] = []
-    with (
-        open_session(connect_options) as session,
-        session.open_producer(ingestor, fields) as producer,
-    ):
+    total = LoadResult()
+    with open_session() as session, session.open_producer(ingestor, fields) as producer:
+        send = partial(producer.load, skip=skip, ordered=ordered, check=False, **options)
         for index, (source, name) in enumerate(zip(sources, names)):
+            result = None
             try:
                 with _progress_bar(name) as progress:
                     if dry_run:
                         rows = producer.validate(source, skip=skip, progress=progress, **options)
                     else:
-                        results.append(
-                            producer.load(
-                                source,
-                                skip=skip,
-                                ordered=ordered,
-                                check=False,
-                                progress=progress,
-                                **options,
-                            )
-                        )
+                        result = send(source, progress=progress)
             except BaseException as error:
-                result = results[index] if results[index:] else getattr(error, "load_result", None)
+                result = result or getattr(error, "load_result", None)
                 _report(name, "stopped", result or LoadResult(skipped=skip), json, error, dry_run)
                 for remaining in names[index + 1 :]:
                     _report(remaining, "not_started", LoadResult(), json)
                 raise
-            if not dry_run:
-                _report(
-                    name, "completed" if results[-1].completed else "partial", results[-1], json
-                )
+            if result is not None:
+                total += result
+                _report(name, "completed" if result.completed else "partial", result, json)
             elif json:
                 print_json({"file": name, "status": "valid", "rows": 0, "valid_rows": rows})
             else:
-                out.print(
-                    Text(f"{printable(name)}: {pluralize(rows, 'valid row')}; nothing was sent")
-                )
-    total = sum(results, LoadResult())
+                summary = f"{pluralize(rows, 'valid row')}; nothing was sent"
+                out.print(Text(f"{printable(name)}: {summary}"))
     if not total.completed:
         counts = total.counts
         raise click.exceptions.Exit(FAILED if counts.failed or counts.not_admitted else UNKNOWN)
@@ -159,10 +153,6 @@ def _print_hint(name: str, result: LoadResult, error: BaseException) -> None:
     elif offset > result.skipped:
         fix = "correct the data and " if isinstance(error, DataError) else ""
         print_status(f"To resume, {fix}load {name} with --skip {offset}.")
-
-
-def _describe(error: DataError) -> dict[str, Any]:
-    return {key: getattr(error, key) for key in ("reason", "file", "row", "line", "column")}
 
 
 def _report(
@@ -191,16 +181,14 @@ def _report(
         ("unknown", result.unknown_ranges),
     ):
         report[kind] = [
-            {
-                "first": rows.first,
-                "count": rows.count,
-                "outcome": rows.outcome and str(rows.outcome),
-            }
-            for rows in ranges
+            {"first": run.first, "count": run.count, "outcome": run.outcome and str(run.outcome)}
+            for run in ranges
         ]
     if error is not None:
         report["error"] = {"message": str(error) or "interrupted"}
     if isinstance(error, DataError):
-        report["errors"] = [_describe(each) for each in (error, *error.others)]
+        keys = "reason", "file", "row", "line", "column"
+        errors = error, *error.others
+        report["errors"] = [{key: getattr(each, key) for key in keys} for each in errors]
         report["error"] |= report["errors"][0]
     print_json(report)

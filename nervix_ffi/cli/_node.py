@@ -81,8 +81,6 @@ def _show_hints(server: str, port: int, graph: str | None, file: str | None) -> 
     elif file is not None and graph != file:
         relay = relay_name(file)
         hints = [f"watch {relay}", f"load {relay}_in {shlex.quote(file)}", *hints]
+    program = "nervix" if port == 47391 else f"nervix -s {server}"
     for hint in hints:
-        out.print(
-            safe_text(f"  nervix{'' if port == 47391 else f' -s {server}'} {hint}".rstrip()),
-            soft_wrap=True,
-        )
+        out.print(safe_text(f"  {program} {hint}".rstrip()), soft_wrap=True)

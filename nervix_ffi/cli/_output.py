@@ -15,7 +15,7 @@ from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
-from nervix_ffi import Gap, Timestamp
+from nervix_ffi import Gap
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._util.text import escape_controls, printable
@@ -132,8 +132,3 @@ def _json_default(value: object) -> object:
 def pluralize(count: int, noun: str) -> str:
     """Return a phrase such as "1 row" or "1,200 rows"."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
-
-
-def format_timestamp(nanoseconds: int) -> str:
-    """Format a timestamp as RFC 3339 with nanoseconds."""
-    return f"{Timestamp(nanoseconds).to_datetime():%Y-%m-%dT%H:%M:%S}.{nanoseconds % 10**9:09}Z"

@@ -8,12 +8,10 @@ from typing import Any
 
 import click
 
-from nervix_ffi._load.options import FORMATS, UNITS, ReadOptions, to_core_options
+from nervix_ffi._load.options import FORMATS, ReadOptions, to_core_options
 from nervix_ffi.errors import InvalidArgumentError
 
-Command = Callable[..., Any]
-
-_PARSING = (
+_OPTIONS = (
     click.option("-f", "--format", type=click.Choice(FORMATS), help="Override the file suffix."),
     click.option("--encoding", metavar="NAME", help="The text encoding. UTF-8 by default."),
     click.option(
@@ -43,48 +41,35 @@ _PARSING = (
         "--rename", metavar="COLUMN=FIELD", multiple=True, help="Rename a column. Repeatable."
     ),
 )
-_CONVERSION = (
-    click.option(
-        "--epoch-unit", type=click.Choice(UNITS), help="The unit of numbers in DATETIME fields."
-    ),
-    click.option(
-        "--duration-unit", type=click.Choice(UNITS), help="The unit of numbers in DURATION fields."
-    ),
-    click.option("--ignore-extra", is_flag=True, help="Drop columns that match no field."),
-)
 
 
-def with_read_options(*, conversion: bool) -> Callable[[Command], Command]:
-    """Add the options to a command, which receives them as ``options``."""
+def with_read_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the parsing options to a command. It receives all its ``ReadOptions`` as ``options``."""
 
-    def decorate(function: Command) -> Command:
-        @functools.wraps(function)
-        def command(*arguments: Any, **values: Any) -> Any:
-            quote = values.pop("quote")
-            options: Any = {
-                name: values.pop(name, None) or None for name in ReadOptions.__annotations__
-            }
-            if quote is None:
-                del options["quote"]
-            else:
-                options["quote"] = None if quote.lower() == "none" else quote
-            if options["columns"]:
-                options["columns"] = [name.strip() for name in options["columns"].split(",")]
-            pairs = options["rename"] or ()
-            if not all("=" in pair for pair in pairs):
-                raise click.UsageError("Write --rename as COLUMN=FIELD.")
-            options["rename"] = dict(pair.rsplit("=", 1) for pair in pairs)
-            if options["delimiter"] == "\\t":
-                options["delimiter"] = "\t"
-            try:
-                to_core_options(options)
-            except InvalidArgumentError as error:
-                raise click.UsageError(str(error)) from None
-            return function(*arguments, options=options, **values)
+    @functools.wraps(function)
+    def command(*arguments: Any, **values: Any) -> Any:
+        quote = values.pop("quote")
+        options: Any = {
+            name: values.pop(name, None) or None for name in ReadOptions.__annotations__
+        }
+        if quote is None:
+            del options["quote"]
+        else:
+            options["quote"] = None if quote.lower() == "none" else quote
+        if options["columns"]:
+            options["columns"] = [name.strip() for name in options["columns"].split(",")]
+        pairs = options["rename"] or ()
+        if not all("=" in pair for pair in pairs):
+            raise click.UsageError("Write --rename as COLUMN=FIELD.")
+        options["rename"] = dict(pair.rsplit("=", 1) for pair in pairs)
+        if options["delimiter"] == "\\t":
+            options["delimiter"] = "\t"
+        try:
+            to_core_options(options)
+        except InvalidArgumentError as error:
+            raise click.UsageError(str(error)) from None
+        return function(*arguments, options=options, **values)
 
-        decorated: Command = command
-        for option in reversed(_PARSING + _CONVERSION if conversion else _PARSING):
-            decorated = option(decorated)
-        return decorated
-
-    return decorate
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command

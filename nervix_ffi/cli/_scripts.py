@@ -15,7 +15,7 @@ from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import Statement, find_unfinished_begin, split_script
-from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
+from nervix_ffi.cli._common import FAILED, fail, open_session, with_common_options
 from nervix_ffi.cli._output import (
     out,
     parse_listing,
@@ -41,26 +41,18 @@ def _read(files: tuple[Any, ...]) -> list[Statement]:
     return [each for file in files for each in split_script(file.read(), file.name)]
 
 
-def _require_commit(statements: list[Statement]) -> None:
-    """Refuse a transaction that would still be open, and so be lost, when the program exits."""
-    if begin := find_unfinished_begin(statements):
+def run_script(statements: list[Statement], json: bool, reference: str | None = None) -> None:
+    """Run statements, or resume one by its reference, printing each outcome as it arrives."""
+    if begin := find_unfinished_begin(statements):  # It would be lost when the program exits.
         raise InvalidArgumentError(
             f"{begin}: the transaction is never finished; add COMMIT or REVERT"
         )
-
-
-def run_script(
-    connect_options: dict[str, Any], script: str, json: bool, reference: str | None = None
-) -> None:
-    """Run statements, or resume one by its reference, printing each outcome as it arrives."""
-    report = _print_outcome if json else show_outcome
-    statements = split_script(script)
-    _require_commit(statements)
     if reference is not None and len(statements) != 1:
         raise click.UsageError("--reference needs exactly the statement that was interrupted.")
-    with open_session(connect_options, needs_domain=False) as session, resumable(session):
+    report = _print_outcome if json else show_outcome
+    with open_session(needs_domain=False) as session, resumable(session):
         if reference is None:
-            session.run_script(script + "\n", on_outcome=report)
+            run_statements(session, statements, None, None, report)
         else:
             report(prepare(session, statements[0].text, reference).run())
 
@@ -72,24 +64,20 @@ def _print_outcome(outcome: Outcome) -> None:
 
 @click.command()
 @_files
-@as_json
-@with_connection
-def run(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
+@with_common_options
+def run(files: tuple[Any, ...], json: bool) -> None:
     """Run the statements in FILE one by one, stopping at the first failure.
 
     Earlier statements stay in effect. To preview the changes, use plan and apply.
     """
-    statements = _read(files)
-    _require_commit(statements)
-    with open_session(connect_options, needs_domain=False) as session, resumable(session):
-        run_statements(session, statements, None, None, _print_outcome if json else show_outcome)
+    run_script(_read(files), json)
 
 
 @contextmanager
-def _planned(connect_options: dict[str, Any], files: tuple[Any, ...]) -> Iterator[Plan]:
+def _planned(files: tuple[Any, ...]) -> Iterator[Plan]:
     statements = _read(files)
     with (
-        open_session(connect_options, needs_domain=False) as session,
+        open_session(needs_domain=False) as session,
         session._plan(statements, None, Deadline(None, None)) as changes,
         resumable(session),
     ):
@@ -111,11 +99,10 @@ def _show_plan(changes: Plan, report: bool) -> None:
 @click.command()
 @_files
 @_report
-@as_json
-@with_connection
-def plan(connect_options: dict[str, Any], files: tuple[Any, ...], report: bool, json: bool) -> None:
+@with_common_options
+def plan(files: tuple[Any, ...], report: bool, json: bool) -> None:
     """Check FILE on the server and show what it would change."""
-    with _planned(connect_options, files) as changes:
+    with _planned(files) as changes:
         if not json:
             _show_plan(changes, report)
             return
@@ -135,16 +122,13 @@ def plan(connect_options: dict[str, Any], files: tuple[Any, ...], report: bool, 
 @_files
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @_report
-@as_json
-@with_connection
-def apply(
-    connect_options: dict[str, Any], files: tuple[Any, ...], yes: bool, report: bool, json: bool
-) -> None:
+@with_common_options
+def apply(files: tuple[Any, ...], yes: bool, report: bool, json: bool) -> None:
     """Show what FILE would change, then apply it.
 
     In a terminal, this asks for confirmation. Elsewhere, a plan that drops a model needs --yes.
     """
-    with _planned(connect_options, files) as changes:
+    with _planned(files) as changes:
         interactive = not yes and sys.stdin.isatty()
         drops = [str(step) for step in changes.steps if step.action == "drop"]
         if not json:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from prompt_toolkit import PromptSession
 from prompt_toolkit.auto_suggest import AutoSuggestFromHistory
@@ -88,11 +87,8 @@ class _Completer(Completer):
                 names = sorted({name for name, _ in entities if name.startswith(text[3:].lower())})
                 yield from (Completion(name, start_position=3 - len(text)) for name in names)
                 return
-            text = (
-                _COMPLETION_PREFIXES[text[:3]] + text[3:]
-                if text[:3] in _COMPLETION_PREFIXES
-                else unfinished(text)
-            )
+            prefix = _COMPLETION_PREFIXES.get(text[:3])
+            text = prefix + text[3:] if prefix else unfinished(text)
             if text.startswith("\\") or not (text or complete_event.completion_requested):
                 return
             for item in self._session.suggest(text, page_size=100, timeout=2).items:
@@ -143,7 +139,7 @@ class Shell:
             lexer=_Highlighter(),
             multiline=True,
             prompt_continuation=lambda width, _, __: " " * (width - 2) + "> ",
-            key_bindings=_keys(),
+            key_bindings=_KEYS,
             refresh_interval=1,
         )
         while True:
@@ -212,16 +208,11 @@ class Shell:
             self._in_transaction = outcome.transaction.state == TransactionState.OPEN
 
     def _list_domains(self, _: str) -> None:
-        paces = (
-            (domain, "unpaced" if domain.period is None else f"paced, {domain.period / 1e9:g} s")
-            for domain in self._session.domains()
-        )
-        out.print(
-            make_table(
-                ["domain", "status", "clock"],
-                [(domain.name, domain.status, pace) for domain, pace in paces],
-            )
-        )
+        rows = []
+        for domain in self._session.domains():
+            pace = "unpaced" if domain.period is None else f"paced, {domain.period / 1e9:g} s"
+            rows.append((domain.name, domain.status, pace))
+        out.print(make_table(["domain", "status", "clock"], rows))
 
     def _use(self, name: str) -> None:
         names = [domain.name for domain in self._session.domains()]
@@ -282,28 +273,20 @@ class Shell:
         raise EOFError
 
 
-def _keys() -> KeyBindings:
-    keys = KeyBindings()
+_KEYS = KeyBindings()
 
-    @keys.add("enter")
-    def _(event: KeyPressEvent) -> None:
-        """Accept a completion, run complete statements, or start a new line."""
-        buffer = event.current_buffer
-        if (
-            buffer.complete_state is not None
-            and buffer.complete_state.current_completion is not None
-        ):
-            buffer.complete_state = None
-        elif (
-            buffer.text.startswith("\\")
-            or buffer.text.strip() in _BARE_COMMANDS
-            or not unfinished(buffer.text)
-        ):
-            buffer.validate_and_handle()
-        else:
-            buffer.insert_text("\n")
 
-    return keys
+@_KEYS.add("enter")
+def _enter(event: KeyPressEvent) -> None:
+    """Accept a completion, run complete statements, or start a new line."""
+    buffer = event.current_buffer
+    text = buffer.text
+    if buffer.complete_state is not None and buffer.complete_state.current_completion is not None:
+        buffer.complete_state = None
+    elif text.startswith("\\") or text.strip() in _BARE_COMMANDS or not unfinished(text):
+        buffer.validate_and_handle()
+    else:
+        buffer.insert_text("\n")
 
 
 def _show_rows(subscription: Subscription) -> None:
@@ -312,14 +295,10 @@ def _show_rows(subscription: Subscription) -> None:
         follow(subscription, Screen(subscription.schema.names))
 
 
-def shell(connect_options: dict[str, Any]) -> None:
+def shell() -> None:
     """Connect and run the shell."""
     require("nxx_session_status", "the interactive shell")
-    with open_session(connect_options, needs_domain=False) as session:
-        out.print(
-            Text(
-                f"{session.server}. Statements end with a semicolon. Type \\? for help.",
-                style="dim",
-            )
-        )
+    with open_session(needs_domain=False) as session:
+        greeting = f"{session.server}. Statements end with a semicolon. Type \\? for help."
+        out.print(Text(greeting, style="dim"))
         Shell(session).run()

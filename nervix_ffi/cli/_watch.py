@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import nullcontext
+from functools import partial
 from json import dumps, loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,26 +14,16 @@ import click
 from rich.live import Live
 from rich.text import Text
 
-from nervix_ffi import (
-    REDACTED,
-    Batch,
-    DeadlineError,
-    Event,
-    Gap,
-    Rows,
-    Schema,
-    Subscription,
-    SubscriptionEnded,
-    SubscriptionEndedError,
-    library,
-)
+from nervix_ffi import REDACTED, Batch, Event, Gap, Rows, Schema, Subscription, SubscriptionEnded
 from nervix_ffi._data.arrow import ArrowRows, import_pyarrow
 from nervix_ffi._data.convert import format_rows
 from nervix_ffi._load.options import FORMATS
 from nervix_ffi._load.paths import detect_format
+from nervix_ffi._native.library import library
 from nervix_ffi._util.text import escape_controls, printable
-from nervix_ffi.cli._common import FAILED, StopSignals, as_json, fail, open_session, with_connection
+from nervix_ffi.cli._common import FAILED, StopSignals, fail, open_session, with_common_options
 from nervix_ffi.cli._output import err, make_table, out, pluralize
+from nervix_ffi.errors import DeadlineError, SubscriptionEndedError
 
 if TYPE_CHECKING:
     from nervix_ffi.cli._file_writer import FileWriter
@@ -225,10 +216,8 @@ def follow(
     type=click.FloatRange(0, 1, min_open=True),
     help="Receive only this share of the rows, drawn at random.",
 )
-@as_json
-@with_connection
+@with_common_options
 def watch(
-    connect_options: dict[str, Any],
     relay: str,
     where: str | None,
     count: int | None,
@@ -248,16 +237,10 @@ def watch(
     file_format = file_format or ("jsonl" if path is None else detect_format(path))
     if file_format is None:
         raise click.UsageError(f"{path} does not end in .{', .'.join(FORMATS)}; pass --format.")
-    with open_session(connect_options) as session:
-
-        def subscribe() -> Subscription:
-            return session.subscribe(
-                relay,
-                where=where,
-                dropping=dropping,
-                sample_rate=sample_rate,
-            )
-
+    with open_session() as session:
+        subscribe = partial(
+            session.subscribe, relay, where=where, dropping=dropping, sample_rate=sample_rate
+        )
         if on_screen:
             try:
                 with subscribe() as rows:

@@ -1,4 +1,4 @@
-"""What a command adds to the exception that ends it."""
+"""The attributes that a command adds to the exception that ends it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the progress bar of ``nervix load`` blames for a stall."""
+"""The cause that the progress bar of ``nervix load`` suggests for a stall."""
 
 from __future__ import annotations
 
