@@ -7,8 +7,7 @@ import string
 from typing import Literal, NamedTuple
 
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import check, read_text
-from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.marshal import call_for_text
 from nervix_ffi.errors import InvalidArgumentError
 
 MAX_NAME_BYTES = 128
@@ -28,12 +27,11 @@ class Token(NamedTuple):
 def tokenize(source: str, *, comments: bool = True) -> list[Token]:
     """Split any text into tokens, omitting whitespace."""
     data = source.encode("utf-8", "replace")
-    out = Owner("nxx_text", lib.nxx_text_free)
-    check(lib.nxx_script_tokenize(data, len(data), out.address))
+    spans = json.loads(call_for_text(lib.nxx_script_tokenize, data, len(data)))
     tokens = []
     end = 0
     previous_byte = 0
-    for kind, start_byte, end_byte in json.loads(read_text(out)):
+    for kind, start_byte, end_byte in spans:
         start = end + len(data[previous_byte:start_byte].decode())
         end = start + len(data[start_byte:end_byte].decode())
         previous_byte = end_byte
@@ -53,9 +51,7 @@ def redact(text: str, statement: str = "") -> str:
     """
     data = text.encode("utf-8", "replace")
     query = statement.encode("utf-8", "replace")
-    out = Owner("nxx_text", lib.nxx_text_free)
-    check(lib.nxx_script_redact(data, len(data), query, len(query), out.address))
-    return read_text(out)
+    return call_for_text(lib.nxx_script_redact, data, len(data), query, len(query))
 
 
 def fold_name(name: str, kind: str) -> str:

@@ -172,9 +172,5 @@ def get_include() -> str:
     Pass it to a C or C++ compiler with ``-I``, and link against ``library().path``.
     """
     installed = os.path.join(_PACKAGE, "include")
-    # An editable install uses the headers of the source tree.
-    return (
-        installed
-        if os.path.isdir(installed)
-        else os.path.join(os.path.dirname(_PACKAGE), "include")
-    )
+    source = os.path.join(os.path.dirname(_PACKAGE), "include")  # For an editable install.
+    return installed if os.path.isdir(installed) else source

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.library import has_extension, lib
-from nervix_ffi._native.marshal import check, read_text
+from nervix_ffi._native.marshal import check, read_json, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._util.text import one_line
@@ -114,11 +114,6 @@ class Log:
             self.waiters.wake()
 
 
-def _take_records(session: CData) -> list[_Record]:
-    out = Owner("nxx_text", lib.nxx_text_free)
-    return json.loads(read_text(out)) if lib.nxx_session_records(session, out.address) else []
-
-
 def _read_notice(record: _Record) -> Notice:
     error = record["error"] or {}
     details = record["kind"], error.get("class"), error.get("kind"), error.get("node")
@@ -135,33 +130,29 @@ def _log_records(records: list[_Record], unlogged: list[_Record]) -> None:
             while True:
                 queue.appendleft(unlogged.pop())
         while queue:
-            record = queue.popleft()
-            prefix = "server notice: " if record["notice"] else ""
-            level = getattr(logging, record["level"].upper())
-            _log_at(
-                record["unix_millis"],
-                level,
-                one_line(prefix + record["message"]),
-                record["batches"],
-            )
+            _log_record(queue.popleft())
     finally:
         unlogged.extend(queue)
 
 
 def _log_rest(session: weakref.ref[CData], unlogged: list[_Record]) -> None:
     pointer = session()
-    _log_records([] if pointer is None else _take_records(pointer), unlogged)
+    records = None if pointer is None else read_json(lib.nxx_session_records, pointer)
+    _log_records(records or [], unlogged)
 
 
-def _log_at(unix_millis: int, level: int, message: str, extra: dict[str, int] | None) -> None:
+def _log_record(record: _Record) -> None:
     """Log a record with the time of its event instead of the current time."""
+    level = getattr(logging, record["level"].upper())
     if logger.isEnabledFor(level):
-        record = logger.makeRecord(
-            logger.name, level, __file__, 0, "%s", (message,), None, extra=extra
+        message = one_line(("server notice: " if record["notice"] else "") + record["message"])
+        entry = logger.makeRecord(
+            logger.name, level, __file__, 0, "%s", (message,), None, extra=record["batches"]
         )
-        record.relativeCreated += unix_millis - record.created * 1000
-        record.created, record.msecs = unix_millis / 1000, unix_millis % 1000
-        copy_context().run(_handle, record)
+        unix_millis = record["unix_millis"]
+        entry.relativeCreated += unix_millis - entry.created * 1000
+        entry.created, entry.msecs = unix_millis / 1000, unix_millis % 1000
+        copy_context().run(_handle, entry)
 
 
 def _handle(record: logging.LogRecord) -> None:

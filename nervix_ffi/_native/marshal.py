@@ -7,31 +7,13 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi import errors
 from nervix_ffi._native.library import VARIABLE, compiled, ffi, has_extension, lib, library
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import one_line
 from nervix_ffi._util.times import Duration
 from nervix_ffi.enums import ErrorKind, OpenRefusal, RestorationCause
-from nervix_ffi.errors import (
-    CancelledError,
-    ClosedError,
-    ConnectError,
-    DataError,
-    DeadlineError,
-    Error,
-    EventOverflowError,
-    InterruptedReadError,
-    InvalidArgumentError,
-    MalformedRequest,
-    ProtocolError,
-    RejectedError,
-    ReopenRequiredError,
-    TransportError,
-    TypeMismatchError,
-    UncertainError,
-    UnsupportedError,
-)
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData, Lib
@@ -41,30 +23,30 @@ NULL: CData = ffi.NULL
 _NO_CREDIT = (OpenRefusal.SESSION_CAPACITY_EXHAUSTED, OpenRefusal.NODE_CAPACITY_EXHAUSTED)
 
 #: The exception class for each native error kind.
-ERROR_CLASSES: dict[int, type[Error]] = {
-    ErrorKind.INVALID_ARGUMENT: InvalidArgumentError,
-    ErrorKind.CONNECT: ConnectError,
-    ErrorKind.TRANSPORT: TransportError,
-    ErrorKind.UNCERTAIN: UncertainError,
-    ErrorKind.REJECTED: RejectedError,
-    ErrorKind.DEADLINE: DeadlineError,
-    ErrorKind.CANCELLED: CancelledError,
-    ErrorKind.OVERFLOW: EventOverflowError,
-    ErrorKind.PROTOCOL: ProtocolError,
-    ErrorKind.TYPE: TypeMismatchError,
-    ErrorKind.CLOSED: ClosedError,
-    ErrorKind.INTERRUPTED: InterruptedReadError,
-    ErrorKind.REOPEN_REQUIRED: ReopenRequiredError,
+ERROR_CLASSES: dict[int, type[errors.Error]] = {
+    ErrorKind.INVALID_ARGUMENT: errors.InvalidArgumentError,
+    ErrorKind.CONNECT: errors.ConnectError,
+    ErrorKind.TRANSPORT: errors.TransportError,
+    ErrorKind.UNCERTAIN: errors.UncertainError,
+    ErrorKind.REJECTED: errors.RejectedError,
+    ErrorKind.DEADLINE: errors.DeadlineError,
+    ErrorKind.CANCELLED: errors.CancelledError,
+    ErrorKind.OVERFLOW: errors.EventOverflowError,
+    ErrorKind.PROTOCOL: errors.ProtocolError,
+    ErrorKind.TYPE: errors.TypeMismatchError,
+    ErrorKind.CLOSED: errors.ClosedError,
+    ErrorKind.INTERRUPTED: errors.InterruptedReadError,
+    ErrorKind.REOPEN_REQUIRED: errors.ReopenRequiredError,
 }
 
 
-class BudgetError(DataError):
+class BudgetError(errors.DataError):
     """The rows take more memory than one conversion may use. Fewer at a time may fit."""
 
 
-def unsupported_error(feature: str) -> UnsupportedError:
+def unsupported_error(feature: str) -> errors.UnsupportedError:
     """Return the error for a feature that the selected library lacks."""
-    return UnsupportedError(
+    return errors.UnsupportedError(
         f"{feature} is not supported by {library().path}; "
         f"unset {VARIABLE} to use the bundled library"
     )
@@ -83,7 +65,7 @@ def encode(text: str, label: str) -> bytes:
     try:
         return text.encode("utf-8")
     except UnicodeEncodeError as error:
-        raise InvalidArgumentError(
+        raise errors.InvalidArgumentError(
             f"{label} has a lone surrogate at index {error.start}; pass well-formed text"
         ) from None
 
@@ -96,30 +78,26 @@ def optional(text: str | None, label: str) -> tuple[CData | bytes, int]:
     return data, len(data)
 
 
-#: Reads one output, given all out-pointers and the index of its first one.
-_Reader = Callable[[list["CData"], int], object]
-
-_READERS: dict[str, _Reader] = {
-    "text": lambda out_ptrs, index: read_bytes(out_ptrs[index], out_ptrs[index + 1]).decode(
-        "utf-8", "replace"
-    ),
-    "bytes": lambda out_ptrs, index: read_bytes(out_ptrs[index], out_ptrs[index + 1]),
-}
+#: The outputs that take two parameters: a pointer and a length.
+_STRINGS = ("text", "bytes")
 
 
 @cache
-def _parse_outputs(out: str) -> tuple[list[str], list[tuple[_Reader, int]]]:
-    """Return the C types and readers for the ``out`` argument of ``call_with_outputs``."""
+def _parse_outputs(out: str) -> tuple[list[str], list[tuple[str, int]]]:
+    """Return the C types of the out-parameters, and each output's kind and first index in them."""
     types: list[str] = []
-    readers = []
+    outputs = []
     for kind in out.split():
-        readers.append((_READERS.get(kind, _value), len(types)))
-        types += ["const uint8_t **", "size_t *"] if kind in _READERS else [f"{kind} *"]
-    return types, readers
+        outputs.append((kind, len(types)))
+        types += ["const uint8_t **", "size_t *"] if kind in _STRINGS else [f"{kind} *"]
+    return types, outputs
 
 
-def _value(out_ptrs: list[CData], index: int) -> object:
-    return out_ptrs[index][0]
+def _read_output(out_ptrs: list[CData], kind: str, index: int) -> object:
+    if kind not in _STRINGS:
+        return out_ptrs[index][0]
+    data = read_bytes(out_ptrs[index], out_ptrs[index + 1])
+    return data.decode("utf-8", "replace") if kind == "text" else data
 
 
 def call_with_outputs(function: Callable[..., Any], *arguments: object, out: str) -> Any:
@@ -129,14 +107,14 @@ def call_with_outputs(function: Callable[..., Any], *arguments: object, out: str
 
         name, generation = call_with_outputs(lib.nx_event_subscription, event, out="text uint64_t")
     """
-    types, readers = _parse_outputs(out)
+    types, outputs = _parse_outputs(out)
     out_ptrs = list(map(ffi.new, types))
     result = function(*arguments, *out_ptrs)
     if result is False:
         return None
     if result is not None and result is not True:
         check(result)
-    return [reader(out_ptrs, index) for reader, index in readers]
+    return [_read_output(out_ptrs, kind, index) for kind, index in outputs]
 
 
 def read_bytes(pointer: CData, length: CData) -> bytes:
@@ -149,6 +127,13 @@ def read_text(text: Owner) -> str:
     """Decode an nxx_text."""
     (decoded,) = call_with_outputs(lib.nxx_text_read, text.pointer, out="text")
     return str(decoded)
+
+
+def call_for_text(function: Callable[..., CData], *arguments: object) -> str:
+    """Call a C function whose last parameter receives an nxx_text, and return that text."""
+    text = Owner("nxx_text", lib.nxx_text_free)
+    check(function(*arguments, text.address))
+    return read_text(text)
 
 
 def read_json(function: Callable[[CData, CData], bool], handle: CData) -> Any:
@@ -174,21 +159,21 @@ def check(error: CData) -> None:
         raise read_error(adopt(error, lib.nx_error_free))
 
 
-def read_error(error: CData, lib: Lib = lib) -> Error:
+def read_error(error: CData, lib: Lib = lib) -> errors.Error:
     """Convert a native error to an exception. ``lib`` is the library that created it."""
     (message,) = call_with_outputs(lib.nx_error_message, error, out="text")
     if lib is compiled or has_extension("nxx_error_data"):
         data = read_json(lib.nxx_error_data, error)
         if data is not None:
-            return (BudgetError if data.pop("too_large") else DataError)(message, **data)
+            return (BudgetError if data.pop("too_large") else errors.DataError)(message, **data)
     refusal = call_with_outputs(lib.nx_error_open_refusal, error, out="nx_open_refusal")
     if refusal is not None and refusal[0] in _NO_CREDIT:
         message += "; pass a smaller credit_bytes to every producer and consumer, or close some"
-    kind = ERROR_CLASSES.get(lib.nx_error_kind_of(error), Error)
+    kind = ERROR_CLASSES.get(lib.nx_error_kind_of(error), errors.Error)
     if has_extension("nxx_error_malformed") and lib.nxx_error_malformed(error):
-        kind = MalformedRequest
+        kind = errors.MalformedRequest
     exception = kind(one_line(message))
-    if isinstance(exception, ConnectError) and has_extension("nxx_error_unauthenticated"):
+    if isinstance(exception, errors.ConnectError) and has_extension("nxx_error_unauthenticated"):
         exception.unauthenticated = lib.nxx_error_unauthenticated(error)
     if refusal is not None:
         exception.refusal = enum_or_int(OpenRefusal, refusal[0])

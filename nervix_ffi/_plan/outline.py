@@ -86,9 +86,8 @@ class Outline:
             first = start + prefix
             end = first + kind.count(" ") + 1
             if end < len(words) and words[first:end] == kind.split():
-                return Head(
-                    verb, kind, words[end], " ".join(words[start:first]), if_not_exists
-                ), end
+                connector = " ".join(words[start:first])
+                return Head(verb, kind, words[end], connector, if_not_exists), end
         return Head(verb), 0
 
     def find(self, *phrase: str) -> int | None:

@@ -70,7 +70,7 @@ def run_statements(
             execution = session._prepare(statement.text, domain, line=statement.line)
             if statement.kind == "BEGIN":
                 begun = begun or execution
-            is_ending = statement.kind in BOUNDARIES and statement.kind != "BEGIN"
+            is_ending = statement.kind in ("COMMIT", "REVERT")
             with naming_file(statement.file):
                 outcomes.append(execution.run(cancel=cancel))
             if is_ending:
@@ -83,13 +83,12 @@ def run_statements(
             error.preceding = _list_effects(statements, outcomes)
             if error.execution is begun:  # It was refused, so any transaction is the caller's.
                 begun = None
-        if begun is not None and is_ending:
-            # The COMMIT may have been sent, so the session recovers its outcome.
-            lib.nxx_execution_abandon_transaction(begun._pointer)
-        elif begun is not None:
+        if begun is not None:
             try:
-                with suppress(Error):
-                    session._prepare("REVERT;").run(timeout=REVERT_TIMEOUT_S)
+                # A COMMIT may have been sent. In that case the session recovers its outcome.
+                if not is_ending:
+                    with suppress(Error):
+                        session._prepare("REVERT;").run(timeout=REVERT_TIMEOUT_S)
             finally:
                 lib.nxx_execution_abandon_transaction(begun._pointer)
         raise

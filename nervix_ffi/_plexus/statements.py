@@ -12,8 +12,7 @@ from itertools import takewhile
 
 from nervix_ffi._native.lexer import MAX_NAME_BYTES, identifier, redact, tokenize
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import check, encode, read_text
-from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.marshal import call_for_text, encode
 from nervix_ffi._plexus.literals import format_literal
 from nervix_ffi._util.text import truncate
 from nervix_ffi.errors import CommandFailed, InvalidArgumentError
@@ -116,8 +115,6 @@ def is_script(source: str | os.PathLike[str]) -> bool:
 def split(script: str, file: str | None = None) -> list[Statement]:
     """Split a script into classified statements."""
     data = encode(script, "the script")
-    out = Owner("nxx_text", lib.nxx_text_free)
-    check(lib.nxx_script_split(data, len(data), out.address))
     return [
         Statement(
             data[part["start"] : part["end"]].decode("utf-8") + ";",
@@ -125,7 +122,7 @@ def split(script: str, file: str | None = None) -> list[Statement]:
             part["kind"],
             file,
         )
-        for part in json.loads(read_text(out))
+        for part in json.loads(call_for_text(lib.nxx_script_split, data, len(data)))
     ]
 
 
