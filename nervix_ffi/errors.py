@@ -296,11 +296,9 @@ class BatchFailed(Error):
         self.count = count
 
     def __str__(self) -> str:
-        return (
-            str(self.outcome)
-            if self.count == 1
-            else f"{self.count} batches failed. The least certain: {self.outcome}"
-        )
+        if self.count == 1:
+            return str(self.outcome)
+        return f"{self.count} batches failed. The least certain: {self.outcome}"
 
 
 class NotAdmitted(BatchFailed):

@@ -146,24 +146,16 @@ def read_clock_event(event: CData) -> ClockEvent:
     (domain,) = call_with_outputs(lib.nx_clock_event_domain, event, out="text")
     kind = enum_or_int(ClockEventKind, lib.nx_clock_event_kind_of(event))
     if kind == ClockEventKind.ENDED:
-        return ClockEnded(
-            domain,
-            enum_or_int(
-                ClockEndReason,
-                *call_with_outputs(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason"),
-            ),
-        )
+        reason = call_with_outputs(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason")
+        return ClockEnded(domain, enum_or_int(ClockEndReason, *reason))
     if kind == ClockEventKind.RESTORATION_FAILED:
         return ClockGap(domain, kind, *read_restoration(lib.nxx_clock_event_restoration, event))
     if kind not in (ClockEventKind.STATE, ClockEventKind.TICK):
         return ClockGap(domain, kind)
     (generation,) = call_with_outputs(lib.nx_clock_event_generation, event, out="uint64_t")
     if kind == ClockEventKind.TICK:
-        return make_tick(
-            domain, generation, *call_with_outputs(lib.nx_clock_event_tick, event, out=TICK)
-        )
-    state = enum_or_int(
-        ClockState, *call_with_outputs(lib.nx_clock_event_state, event, out="nx_clock_state")
-    )
+        tick = call_with_outputs(lib.nx_clock_event_tick, event, out=TICK)
+        return make_tick(domain, generation, *tick)
+    (state,) = call_with_outputs(lib.nx_clock_event_state, event, out="nx_clock_state")
     pacing = read_pacing(lib.nx_clock_event_paced, event) if state == ClockState.PACED else None
-    return ClockChanged(domain, generation, state, pacing)
+    return ClockChanged(domain, generation, enum_or_int(ClockState, state), pacing)

@@ -64,20 +64,12 @@ def read_suggestions(suggestions: CData, text: str) -> Suggestions:
     data = text.encode("utf-8")
     items = []
     for index in range(lib.nx_suggestions_count(suggestions)):
-        kind, value, start, end, replacement = call_with_outputs(
-            lib.nx_suggestions_at,
-            suggestions,
-            index,
-            out="nx_completion_kind text uint32_t uint32_t text",
-        )
+        out = "nx_completion_kind text uint32_t uint32_t text"
+        item = call_with_outputs(lib.nx_suggestions_at, suggestions, index, out=out)
+        kind, value, start, end, replacement = item
         # Convert byte offsets to character offsets.
         start, end = (len(data[:offset].decode("utf-8", "ignore")) for offset in (start, end))
         items.append(Suggestion(enum_or_int(CompletionKind, kind), value, start, end, replacement))
-    (continuation,) = call_with_outputs(
-        lib.nx_suggestions_continuation, suggestions, out="text"
-    ) or (None,)
-    return Suggestions(
-        enum_or_int(CompletionStatus, lib.nx_suggestions_status(suggestions)),
-        tuple(items),
-        continuation,
-    )
+    status = enum_or_int(CompletionStatus, lib.nx_suggestions_status(suggestions))
+    continuation = call_with_outputs(lib.nx_suggestions_continuation, suggestions, out="text")
+    return Suggestions(status, tuple(items), continuation[0] if continuation else None)

@@ -289,9 +289,8 @@ def read_event(event: CData, schemas: SchemaCache, schema: Schema | None = None)
     if kind in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED):
         gap.count = count
     if kind == EventKind.ROWS_SKIPPED and extended:
-        gap.cause = enum_or_int(
-            SkipCause, *call_with_outputs(lib.nxx_event_skip_cause, event, out="nxx_skip_cause")
-        )
+        (cause,) = call_with_outputs(lib.nxx_event_skip_cause, event, out="nxx_skip_cause")
+        gap.cause = enum_or_int(SkipCause, cause)
     if kind == EventKind.RESTORATION_FAILED:
         gap.cause, gap.message, gap.retry_after = read_restoration(lib.nxx_event_restoration, event)
     if kind == EventKind.CONSUMER_OVERFLOW and extended:

@@ -5,22 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._util.callbacks import call_back, call_handler, check_callback
+from nervix_ffi._util.callbacks import call_back as call_back
+from nervix_ffi._util.callbacks import call_handler as call_handler
+from nervix_ffi._util.callbacks import check_callback as check_callback
 
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch
     from nervix_ffi._native.row_iterator import DecodedRows
     from nervix_ffi._results.cursor import Cursor
-
-__all__ = [
-    "INTERRUPTIONS",
-    "call_back",
-    "call_handler",
-    "check_callback",
-    "convert",
-    "iterate",
-    "to_thread",
-]
 
 #: The exceptions with which Python itself interrupts a call.
 INTERRUPTIONS = KeyboardInterrupt, SystemExit

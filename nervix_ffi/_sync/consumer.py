@@ -80,7 +80,6 @@ class Consumer(Endpoint, Stream["Delivery"]):
     """
 
     _kind = "consumer"
-    _open_function = "nx_session_subscribe_emitter"
     _closed_message = "the consumer was closed; open a new one"
 
     def __init__(
@@ -260,14 +259,15 @@ class Consumer(Endpoint, Stream["Delivery"]):
         wrap = partial(Delivery, self)
         try:
             while True:
-                handle = self._handle
                 try:
-                    delivery = receive(handle, lib.nx_consumer_next, "nx_delivery", deadline, wrap)
+                    delivery = receive(
+                        self._handle, lib.nx_consumer_next, "nx_delivery", deadline, wrap
+                    )
                     if delivery is not None:
                         delivery._unsettled = True  # An interrupted read discards its wrapper.
                     return delivery
                 except ReopenRequiredError as error:
-                    self._reopen_or_raise(handle, error, deadline)
+                    self._reopen_or_raise(error, deadline)
         except ClosedError:
             if self._stop.triggered:
                 return None

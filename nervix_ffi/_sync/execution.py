@@ -114,15 +114,8 @@ class Execution(Uncopyable):
         if debug := logger.isEnabledFor(logging.DEBUG):
             logger.debug("command %s: %r", self.reference, redact(self.query))
         try:
-            wait(
-                self._session,
-                lib.nx_session_execute,
-                deadline,
-                self._pointer,
-                TOKEN,
-                out.address,
-                between=report,
-            )
+            arguments = self._pointer, TOKEN, out.address
+            wait(self._session, lib.nx_session_execute, deadline, *arguments, between=report)
             if report is not None:
                 report()
             outcome = self._read_outcome(out.pointer)

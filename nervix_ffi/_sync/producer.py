@@ -52,7 +52,6 @@ class Producer(Endpoint):
     """
 
     _kind = "producer"
-    _open_function = "nx_session_open_ingestor"
 
     def __init__(
         self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
@@ -411,20 +410,19 @@ class Producer(Endpoint):
         self._dispatch()
         deadline = shutdown.limit(deadline)
         if isinstance(data, Batch):
-            self._call(ticket.submit, deadline, data._pointer)
+            self._call(ticket.submit, deadline, data._pointer, TOKEN)
             return
         with ffi.from_buffer("uint8_t[]", data) as stream:
-            self._call(ticket.submit_ipc, deadline, stream, len(stream))
+            self._call(ticket.submit_ipc, deadline, stream, len(stream), TOKEN)
 
     def _call(self, function: Callable[..., CData], deadline: Deadline, *arguments: object) -> None:
         """Wait for a function of the producer, and repeat it after reopening."""
         while True:
-            handle = self._handle
             try:
-                wait(handle, function, deadline, *arguments, TOKEN, between=self._dispatch)
+                wait(self._handle, function, deadline, *arguments, between=self._dispatch)
                 return
             except ReopenRequiredError as error:
-                self._reopen_or_raise(handle, error, deadline)
+                self._reopen_or_raise(error, deadline)
 
     def _flush(self, scope: Scope, deadline: Deadline) -> None:
         if scope.is_dispatching():

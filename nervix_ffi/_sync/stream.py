@@ -51,11 +51,6 @@ def receive(
         raise
 
 
-def bind(function: Callable[..., CData], pointer: CData) -> Callable[..., CData]:
-    """Let ``wait`` call a function of ``pointer`` on a session, whose closing then ends it."""
-    return lambda _, *arguments: function(pointer, *arguments)
-
-
 class CallIterator(Generic[Item]):
     """Calls a function until it returns None. Unlike a generator, it survives an exception."""
 

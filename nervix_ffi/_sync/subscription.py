@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from nervix_ffi._data.arrow import import_pyarrow, to_dataframe
 from nervix_ffi._data.batch import Batch, arrow_schema
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 if not library().bundled and not TYPE_CHECKING:
     from nervix_ffi._adapter.subscriptions import EmulatedCursor as Cursor
+
+Table = TypeVar("Table")
 
 #: Small events are decoded together, which is much faster, up to this many rows.
 MAX_DECODED_ROWS = 1000
@@ -154,8 +156,7 @@ class Subscription(Stream[Event]):
         Raises:
             SubscriptionEndedError: The server ended the subscription, and no rows are left.
         """
-        result: pyarrow.Table = self._collect(lambda table: table, rows, timeout, cancel)
-        return result
+        return self._collect(lambda table: table, rows, timeout, cancel)
 
     def to_pandas(
         self,
@@ -177,8 +178,7 @@ class Subscription(Stream[Event]):
         Raises:
             SubscriptionEndedError: The server ended the subscription, and no rows are left.
         """
-        result: pandas.DataFrame = self._collect(to_dataframe, rows, timeout, cancel)
-        return result
+        return self._collect(to_dataframe, rows, timeout, cancel)
 
     def to_polars(
         self,
@@ -202,8 +202,7 @@ class Subscription(Stream[Event]):
         """
         import polars
 
-        result: polars.DataFrame = self._collect(polars.DataFrame, rows, timeout, cancel)
-        return result
+        return self._collect(polars.DataFrame, rows, timeout, cancel)
 
     # Every read peeks, builds its result, and only then advances. Until it has advanced, an
     # interruption loses nothing, and if another reader came first it starts again.
@@ -254,11 +253,11 @@ class Subscription(Stream[Event]):
 
     def _collect(
         self,
-        convert: Callable[[Any], Any],
+        convert: Callable[[Any], Table],
         rows: int | None,
         timeout: float | None,
         cancel: CancelToken | None,
-    ) -> Any:
+    ) -> Table:
         if rows is None and timeout is None:
             raise InvalidArgumentError("pass rows, timeout, or both, so that collecting can stop")
         require("nxx_event_batch", "reading a subscription as Arrow")
@@ -267,7 +266,7 @@ class Subscription(Stream[Event]):
         while True:
             start = self._first_unread()
             batches, end = self._peek_batches(start, rows, deadline)
-            result = to_thread(partial(self._to_table, batches, convert))
+            result: Table = to_thread(partial(self._to_table, batches, convert))
             if self._cursor.advance(start, end - start):
                 return result
             if deadline.remaining() == 0:
@@ -302,7 +301,7 @@ class Subscription(Stream[Event]):
                 deadline.check("no rows were read")
         return batches, end
 
-    def _to_table(self, batches: list[Batch | Rows], convert: Callable[[Any], Any]) -> Any:
+    def _to_table(self, batches: list[Batch | Rows], convert: Callable[[Any], Table]) -> Table:
         if not batches:
             return convert(arrow_schema(self.schema).empty_table())
         table = import_pyarrow().Table.from_batches([batch.to_arrow() for batch in batches])

@@ -260,7 +260,7 @@ class Writer(Uncopyable):
         try:
             await wait(handle, function, deadline, *arguments, between=self._reporter.dispatch)
         except ReopenRequiredError as error:  # It is final, so this only adds the reason.
-            await self.producer._reopen_or_raise(self.producer._handle, error, deadline)
+            await self.producer._reopen_or_raise(error, deadline)
             raise
         finally:
             handle.log = None  # A traceback must not keep the session connected.

@@ -23,7 +23,7 @@ from nervix_ffi._results.clock_events import (
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._util.times import Duration, Timestamp
-from nervix_ffi.aio._stream import Stream, bind, receive
+from nervix_ffi.aio._stream import Stream, receive
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import (
@@ -38,7 +38,6 @@ from nervix_ffi.errors import (
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
     from nervix_ffi.aio._execution import Execution
-    from nervix_ffi.aio._session import Session
 
 
 #: 11 days after the epoch. A smaller timestamp was probably given in seconds or milliseconds.
@@ -223,7 +222,7 @@ class Clock(Stream[ClockEvent]):
 
     _closed_message = "the clock is no longer attached; attach it again"
 
-    def __init__(self, session: Session, domain: str, pointer: CData, detach: Execution) -> None:
+    def __init__(self, session: Handle, domain: str, pointer: CData, detach: Execution) -> None:
         self._session = session
         self._pointer = pointer
         self._detach = detach
@@ -250,13 +249,12 @@ class Clock(Stream[ClockEvent]):
         Raises:
             ClosedError: The clock is no longer attached.
         """
-        handle = self._session._handle
-        _session = handle.pointer  # Must outlive the call, even if another thread closes it.
+        _session = self._session.pointer  # Must outlive the call, even if another thread closes it.
         out = Owner("nx_domain_clock", lib.nx_domain_clock_release)
         check(lib.nxx_clock_read(self._pointer, out.address))
         if not out:
             raise ClosedError(self._closed_message)
-        return ClockReading(handle, out.pointer)
+        return ClockReading(self._session, out.pointer)
 
     def now(self) -> Timestamp:
         """Return the domain's current time without waiting.
@@ -362,6 +360,8 @@ class Clock(Stream[ClockEvent]):
             lib.nxx_execution_close_source(self._detach._pointer)
 
     async def _wait(self, deadline: Deadline) -> ClockEvent | None:
-        read = bind(lib.nxx_clock_next, self._pointer)
-        session = self._session._handle
-        return await receive(session, read, "nx_clock_event", deadline, read_clock_event)
+        def read(_session: CData, *arguments: CData) -> CData:
+            return lib.nxx_clock_next(self._pointer, *arguments)
+
+        # It waits on the session, whose closing then ends the wait.
+        return await receive(self._session, read, "nx_clock_event", deadline, read_clock_event)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures.thread  # noqa: F401 - asyncio's lazy import fails without a descriptor
 import inspect
-from asyncio import to_thread
+from asyncio import to_thread as to_thread
 from collections.abc import AsyncIterator, Awaitable, Callable, Sized
 from typing import Any
 
@@ -17,16 +17,6 @@ from nervix_ffi._native.row_iterator import AsyncRowIterator, DecodedRows
 from nervix_ffi._results.cursor import Cursor
 from nervix_ffi._util.callbacks import CallbackKindError, check_finished, check_handled
 from nervix_ffi._util.callbacks import check_callback as check_kind
-
-__all__ = [
-    "INTERRUPTIONS",
-    "call_back",
-    "call_handler",
-    "check_callback",
-    "convert",
-    "iterate",
-    "to_thread",
-]
 
 #: The exceptions with which Python itself interrupts a call.
 INTERRUPTIONS = KeyboardInterrupt, SystemExit, asyncio.CancelledError
@@ -75,4 +65,4 @@ async def convert(to_batch: Callable[[Any], Batch], data: object) -> Batch:
         batch.ipc.release()  # The batch caches its encoding.
         return batch
 
-    return await asyncio.to_thread(convert_and_encode)
+    return await to_thread(convert_and_encode)

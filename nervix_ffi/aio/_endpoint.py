@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
@@ -29,6 +30,57 @@ MIN_OPEN_BACKOFF_S = 0.05
 MAX_OPEN_BACKOFF_S = 1.0
 
 
+@dataclass(frozen=True)
+class OpenRequest:
+    """The endpoint to open. The server refuses unless it has exactly these fields."""
+
+    #: "producer" or "consumer".
+    kind: str
+    domain: str
+    name: str
+    fields: SchemaLike
+    credit_batches: int
+    credit_bytes: int
+
+    async def send(self, session: Handle, deadline: Deadline) -> CData:
+        """Make one attempt, and return the native endpoint."""
+        domain = encode(self.domain, "the domain")
+        name = encode(self.name, "the name")
+        wanted = domain, len(domain), name, len(name), native_fields(self.fields)
+        credit = self.credit_batches, self.credit_bytes
+        is_producer = self.kind == "producer"
+        function = lib.nx_session_open_ingestor if is_producer else lib.nx_session_subscribe_emitter
+        out = Owner(f"nx_{self.kind}", getattr(lib, f"nx_{self.kind}_free"))
+        try:
+            await wait(session, function, deadline, *wanted, *credit, TOKEN, out.address)
+            return out.pointer
+        finally:
+            del out  # Frees an endpoint that opened just as the call was interrupted.
+
+    async def retry(self, session: Handle, deadline: Deadline, seconds: float) -> CData:
+        """Send it again while the endpoint is unavailable: after START, relocation or failover."""
+        retry_until = Deadline(min(seconds, deadline.remaining()), deadline.cancel)
+        backoff = MIN_OPEN_BACKOFF_S
+        unavailable = None
+        while True:
+            try:
+                return await self.send(session, deadline)
+            except DeadlineError:
+                if unavailable is None:
+                    raise
+                raise unavailable from None
+            except RejectedError as error:
+                if (
+                    error.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE
+                    or retry_until.remaining() == 0
+                ):
+                    raise
+                unavailable = error.with_traceback(None)
+            jitter = os.urandom(1)[0] / 255  # `random` would advance a seeded generator.
+            await pause(session, retry_until, backoff * (1 + jitter) / 2)
+            backoff = min(2 * backoff, MAX_OPEN_BACKOFF_S)
+
+
 class _Contract(NamedTuple):
     generation: int
     grant: Grant
@@ -44,9 +96,8 @@ class Endpoint(Uncopyable):
         schema: The fields of every batch.
     """
 
-    #: The library's name for the type, and its function that opens one.
+    #: The library's name for the type.
     _kind: ClassVar[str]
-    _open_function: ClassVar[str]
 
     def __init__(
         self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
@@ -97,64 +148,6 @@ class Endpoint(Uncopyable):
         policy = AckPolicy(enum_or_int(AckWindow, window), outstanding, *map(Duration, spans))
         return _Contract(generation, Grant(*grant), policy)
 
-    @classmethod
-    async def _open(
-        cls,
-        session: Handle,
-        domain: str,
-        name: str,
-        fields: SchemaLike,
-        batches: int,
-        size: int,
-        deadline: Deadline,
-        retry_seconds: float,
-    ) -> CData:
-        """Open the native endpoint. START, relocation and failover leave it unavailable a while."""
-        retry_until = Deadline(min(retry_seconds, deadline.remaining()), deadline.cancel)
-        backoff = MIN_OPEN_BACKOFF_S
-        unavailable = None
-        while True:
-            try:
-                return await cls._open_once(session, domain, name, fields, batches, size, deadline)
-            except DeadlineError:
-                if unavailable is None:
-                    raise
-                raise unavailable from None
-            except RejectedError as error:
-                if (
-                    error.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE
-                    or retry_until.remaining() == 0
-                ):
-                    raise
-                unavailable = error.with_traceback(None)
-            jitter = os.urandom(1)[0] / 255  # `random` would advance a seeded generator.
-            await pause(session, retry_until, backoff * (1 + jitter) / 2)
-            backoff = min(2 * backoff, MAX_OPEN_BACKOFF_S)
-
-    @classmethod
-    async def _open_once(
-        cls,
-        session: Handle,
-        domain: str,
-        name: str,
-        fields: SchemaLike,
-        batches: int,
-        size: int,
-        deadline: Deadline,
-    ) -> CData:
-        """Make one attempt. The server refuses unless the endpoint has exactly these fields."""
-        scope = encode(domain, "the domain")
-        endpoint = encode(name, "the name")
-        wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
-        out = Owner(f"nx_{cls._kind}", cls._function("free"))
-        try:
-            await wait(
-                session, getattr(lib, cls._open_function), deadline, *wanted, TOKEN, out.address
-            )
-            return out.pointer
-        finally:
-            del out  # Frees an endpoint that opened just as the call was interrupted.
-
     def __repr__(self) -> str:
         name = printable_name(f"{self.domain}.{self.name}")
         return f"<{type(self).__name__} {name} generation={self.generation} {self.state}>"
@@ -184,9 +177,8 @@ class Endpoint(Uncopyable):
         finally:
             handle.close()  # The native object keeps the connection open.
 
-    @classmethod
-    def _function(cls, name: str) -> Any:
-        return getattr(lib, f"nx_{cls._kind}_{name}")
+    def _function(self, name: str) -> Any:
+        return getattr(lib, f"nx_{self._kind}_{name}")
 
     def _dispatch(self) -> None:
         """Run the callbacks and warnings that are due. Only a producer has any."""
@@ -208,20 +200,18 @@ class Endpoint(Uncopyable):
         deadline = Deadline(timeout, cancel)
         if self.state == EndpointState.REOPEN_REQUIRED:
             error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
-            await self._reopen_or_raise(self._handle, error, deadline)
+            await self._reopen_or_raise(error, deadline)
 
-    async def _reopen_or_raise(
-        self, handle: Handle, error: ReopenRequiredError, deadline: Deadline
-    ) -> None:
+    async def _reopen_or_raise(self, error: ReopenRequiredError, deadline: Deadline) -> None:
         """Wait until an endpoint that STOP ended is reopened, if the user opted in (B-16)."""
+        handle = self._handle
         if self._reopens:
             try:
                 reopen = getattr(lib, f"nxx_{self._kind}_reopen")
                 await wait(handle, reopen, deadline, TOKEN, between=self._dispatch)
+                return
             except ReopenRequiredError as final:
                 error = final
-            else:
-                return
         reason, refusal = call_with_outputs(
             self._function("reopen_reason"), handle.pointer, out="nx_reopen_reason nx_open_refusal"
         ) or (0, 0)

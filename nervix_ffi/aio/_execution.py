@@ -113,15 +113,8 @@ class Execution(Uncopyable):
         if debug := logger.isEnabledFor(logging.DEBUG):
             logger.debug("command %s: %r", self.reference, redact(self.query))
         try:
-            await wait(
-                self._session,
-                lib.nx_session_execute,
-                deadline,
-                self._pointer,
-                TOKEN,
-                out.address,
-                between=report,
-            )
+            arguments = self._pointer, TOKEN, out.address
+            await wait(self._session, lib.nx_session_execute, deadline, *arguments, between=report)
             if report is not None:
                 report()
             outcome = self._read_outcome(out.pointer)

@@ -48,6 +48,7 @@ from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._util.text import printable_name
 from nervix_ffi.aio._clock import Clock, ClockReading, read_clock
 from nervix_ffi.aio._consumer import Consumer
+from nervix_ffi.aio._endpoint import OpenRequest
 from nervix_ffi.aio._execution import Execution
 from nervix_ffi.aio._producer import Producer
 from nervix_ffi.aio._stream import receive
@@ -81,6 +82,9 @@ CONSUMER_BYTES = (8 * 1024 * 1024, 16 * 1024 * 1024, 32 * 1024 * 1024)
 #: How long a failed call may take to find out which names would have worked.
 HINT_TIMEOUT_S = 2.0
 DEFAULT_RETRY_TIMEOUT_S = 120.0
+
+#: The kind of model that each kind of endpoint is opened on.
+_MODELS = {"producer": "ingestor", "consumer": "emitter"}
 
 _REFUSALS_OF_EXISTING_ENDPOINTS = (
     OpenRefusal.SCHEMA_MISMATCH,
@@ -151,10 +155,8 @@ async def connect(
     except (InvalidArgumentError, ConnectError) as error:
         if isinstance(error, ConnectError) and not error.unauthenticated and settings.is_default():
             error.hint = "to start a test server on this machine, run `nervix node`"
-        if not settings.variables:
-            raise
-        source = ", ".join(settings.variables)
-        error.args = (f"{error.args[0]} (from the environment: {source})",)
+        if source := ", ".join(settings.variables):
+            error.args = (f"{error.args[0]} (from the environment: {source})",)
         raise
 
 
@@ -205,11 +207,8 @@ class Session(Uncopyable):
             return f"<Session {self._settings.servers[0]}>"
         state = self.connection_state
         connection = "" if state == ConnectionState.ONLINE else f" {state}"
-        user = (
-            ""
-            if self._settings.username is None
-            else f" user={printable_name(self._settings.username)}"
-        )
+        username = self._settings.username
+        user = "" if username is None else f" user={printable_name(username)}"
         return f"<Session {self.server}{connection}{user} domain={self.domain}>"
 
     def connect_options(self) -> dict[str, Any]:
@@ -606,15 +605,8 @@ class Session(Uncopyable):
         servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
         self._handle.require_open()
         async with await _connect(replace(self._settings, servers=servers), deadline) as other:
-            await wait(
-                other._handle,
-                lib.nxx_session_snapshot,
-                deadline,
-                name,
-                len(name),
-                TOKEN,
-                out.address,
-            )
+            arguments = name, len(name), TOKEN, out.address
+            await wait(other._handle, lib.nxx_session_snapshot, deadline, *arguments)
         return read_graph(read_text(out))
 
     async def _suggest_names(
@@ -773,7 +765,7 @@ class Session(Uncopyable):
                 del out
                 lib.nxx_execution_close_source(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
             raise
-        return Clock(self, name, out.pointer, detach)
+        return Clock(self._handle, name, out.pointer, detach)
 
     def domain_clock(self, domain: str | None = None) -> ClockReading | None:
         """Read a domain's clock without waiting (Client manual, B-11).
@@ -852,22 +844,9 @@ class Session(Uncopyable):
         deadline = Deadline(timeout, cancel)
         ingestor = fold_name(ingestor, "ingestor")
         if fields is None:
-            fields = await self._look_up_fields("INGESTOR", ingestor, domain, deadline)
-        try:
-            pointer = await Producer._open(
-                self._handle,
-                domain,
-                ingestor,
-                fields,
-                credit_batches,
-                credit_bytes,
-                deadline,
-                self._retry_seconds(retry, deadline),
-            )
-        except RejectedError as error:
-            if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
-                error.hint = await self._suggest_names(ingestor, "ingestor", domain, deadline)
-            raise
+            fields = await self._look_up_fields("producer", domain, ingestor, deadline)
+        request = OpenRequest("producer", domain, ingestor, fields, credit_batches, credit_bytes)
+        pointer = await self._open(request, deadline, retry=retry)
         return Producer(self._handle, domain, ingestor, pointer, reopen=reopen)
 
     @opens
@@ -915,64 +894,56 @@ class Session(Uncopyable):
         deadline = Deadline(timeout, cancel)
         emitter = fold_name(emitter, "emitter")
         if fields is None:
-            fields = await self._look_up_fields("EMITTER", emitter, domain, deadline)
+            fields = await self._look_up_fields("consumer", domain, emitter, deadline)
         sizes = CONSUMER_BYTES if credit_bytes is None else (credit_bytes,)
-        retry_seconds = self._retry_seconds(retry, deadline)
         for size in sizes:
+            request = OpenRequest("consumer", domain, emitter, fields, credit_batches, size)
             try:
-                pointer = await Consumer._open(
-                    self._handle,
-                    domain,
-                    emitter,
-                    fields,
-                    credit_batches,
-                    size,
-                    deadline,
-                    retry_seconds,
-                )
+                pointer = await self._open(request, deadline, retry=retry)
                 break
             except RejectedError as error:
-                if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
-                    error.hint = await self._suggest_names(emitter, "emitter", domain, deadline)
                 if error.refusal != OpenRefusal.INVALID_LIMITS or size == sizes[-1]:
                     raise
         return Consumer(self._handle, domain, emitter, pointer, reopen=reopen)
 
-    def _retry_seconds(self, retry: bool, deadline: Deadline) -> float:
-        """Return how long an open is retried while its endpoint is unavailable."""
-        if not retry:
-            return 0.0
-        if deadline.remaining() < math.inf:
-            return math.inf
-        return self._settings.timeouts.get("retry_timeout", DEFAULT_RETRY_TIMEOUT_S)
+    async def _open(self, request: OpenRequest, deadline: Deadline, *, retry: bool) -> CData:
+        """Open a native producer or consumer. If its name is unknown, suggest those that exist."""
+        seconds = deadline.remaining()
+        if seconds == math.inf:
+            seconds = self._settings.timeouts.get("retry_timeout", DEFAULT_RETRY_TIMEOUT_S)
+        try:
+            return await request.retry(self._handle, deadline, seconds if retry else 0)
+        except RejectedError as error:
+            if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
+                model = _MODELS[request.kind]
+                error.hint = await self._suggest_names(
+                    request.name, model, request.domain, deadline
+                )
+            raise
 
-    async def _look_up_fields(self, kind: str, name: str, domain: str, deadline: Deadline) -> str:
+    async def _look_up_fields(self, kind: str, domain: str, name: str, deadline: Deadline) -> str:
         """Look up the current fields of an ingestor or emitter, or raise RejectedError."""
         try:
-            reply = await self._show(f"{kind} {identifier(name, kind.lower())}", domain, deadline)
+            reply = await self._show(_MODELS[kind], name, domain, deadline)
             if schema := find_client_schema(reply):
-                reply = await self._show(f"SCHEMA {identifier(schema, 'schema')}", domain, deadline)
+                reply = await self._show("schema", schema, domain, deadline)
                 if fields := find_fields(reply):
                     return fields
             reason = "the reply to SHOW CREATE has an unknown format"
         except CommandFailed as error:
             reason = error.outcome.message
         # SHOW CREATE fails with text only. An open that cannot match gets a typed refusal.
-        endpoint = Producer if kind == "INGESTOR" else Consumer
+        request = OpenRequest(kind, domain, name, "unknown_fields_ BOOL", 1, PRODUCER_BYTES)
         try:
-            await endpoint._open_once(
-                self._handle, domain, name, "unknown_fields_ BOOL", 1, PRODUCER_BYTES, deadline
-            )
+            await self._open(request, deadline, retry=False)
         except RejectedError as error:
-            if error.refusal == OpenRefusal.ENDPOINT_NOT_FOUND:
-                error.hint = await self._suggest_names(name, kind.lower(), domain, deadline)
             if error.refusal not in _REFUSALS_OF_EXISTING_ENDPOINTS:
                 raise
         raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")
 
-    async def _show(self, target: str, domain: str, deadline: Deadline) -> str:
+    async def _show(self, model: str, name: str, domain: str, deadline: Deadline) -> str:
         """Return the reply to SHOW CREATE."""
-        show = self._prepare(f"SHOW CREATE {target};", domain)
+        show = self._prepare(f"SHOW CREATE {model.upper()} {identifier(name, model)};", domain)
         outcome = await show.run(timeout=deadline.remaining(), cancel=deadline.cancel)
         return outcome.message
 
@@ -1075,20 +1046,8 @@ class Session(Uncopyable):
                 f"cursor must be 0 to {len(text)}, the length of the text, not {cursor}"
             )
         offset = len(text[:cursor].encode("utf-8"))
-        arguments = (
-            data,
-            len(data),
-            offset,
-            page_size,
-            *optional(continuation, "the continuation"),
-        )
+        page = page_size, *optional(continuation, "the continuation")
         out = Owner("nx_suggestions", lib.nx_suggestions_free)
-        await wait(
-            self._handle,
-            lib.nx_session_suggest,
-            Deadline(timeout, cancel),
-            *arguments,
-            TOKEN,
-            out.address,
-        )
+        arguments = data, len(data), offset, *page, TOKEN, out.address
+        await wait(self._handle, lib.nx_session_suggest, Deadline(timeout, cancel), *arguments)
         return read_suggestions(out.pointer, text)

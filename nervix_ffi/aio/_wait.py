@@ -22,8 +22,6 @@ from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
-    from types import TracebackType
-
     from nervix_ffi._ffi import CData
     from nervix_ffi._native.handle import Handle
 
@@ -240,13 +238,8 @@ class Opening(Coroutine[Any, Any, T]):
         entered: T = await self._opened.__aenter__()
         return entered
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        await self._opened.__aexit__(kind, error, traceback)
+    async def __aexit__(self, *error: object) -> None:
+        await self._opened.__aexit__(*error)
 
 
 def opens(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[T]]:
