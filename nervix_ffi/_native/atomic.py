@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from itertools import starmap
-from typing import TypeVar
+from itertools import compress, repeat, starmap
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -27,6 +27,12 @@ def take_first(queue: deque[T]) -> T | None:
         return call_atomically(queue.popleft) if queue else None
     except IndexError:  # Another thread came first.
         return None
+
+
+def take_claimed(items: dict[int, T], claims: dict[int, Any]) -> list[T]:
+    """Remove the items' keys from a dict that threads share. Return those whose key was there."""
+    removed = map(claims.pop, items, repeat(None))
+    return call_atomically(list, compress(items.values(), removed))
 
 
 def take_all(take: Callable[[], T | None], queue: deque[T]) -> list[T]:

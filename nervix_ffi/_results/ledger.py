@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import asdict
 from itertools import count
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, TypeAlias
 
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._native import shutdown
@@ -23,26 +23,23 @@ from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
-from nervix_ffi._results.submission import FailedRows, RowCounts, SubmissionOutcome, read_submission
+from nervix_ffi._results.submission import (
+    FailedRows,
+    RowCounts,
+    SubmissionOutcome,
+    batch_error,
+    read_submission,
+)
 from nervix_ffi.errors import DeadlineError, Error
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
     from nervix_ffi._ffi import CData
+    from nervix_ffi._writer.sync_reporter import Reporter
 
 
 def _submission_owner() -> Owner:
     return Owner("nxx_submission", lib.nxx_submission_free)
-
-
-class Waitable(Protocol):
-    """A ticket, a group or a flush."""
-
-    pointer: CData
-
-    @property
-    def wait_function(self) -> Callable[..., CData]:
-        """The function that ``wait`` calls with ``pointer`` and a token."""
 
 
 class Ticket:
@@ -120,34 +117,23 @@ class Flush:
         """Mark the failures that were read as reported. No signal handler runs after it."""
         call_atomically(lib.nxx_flush_acknowledge, self.pointer)
 
-
-class Scope(Protocol):
-    """What a flush answers for: a whole ledger, or one of its writers."""
-
-    def begin_flush(self, *, closes: bool = False) -> Flush:
-        """End the linger time, and create a flush. It ``closes`` writers to all other rows."""
-
-    def is_dispatching(self) -> bool:
-        """Return whether the caller runs inside a writer's callback or warning."""
-
-    def dispatch(self) -> None:
-        """Run the callbacks and warnings that are due."""
-
-    def watch(self) -> None:
-        """Dispatch between the user's calls too. Only an event loop can."""
+    def raise_failures(
+        self, schema: Schema, wrap: Callable[[Ticket], object] | None = None
+    ) -> None:
+        """Raise one error for all failures. ``wrap`` makes a Submission, unless all are rows."""
+        if (failures := self.read()) is None:
+            return
+        outcome, total, listed = failures
+        written = {ticket: ticket.read_rows(schema) for ticket in listed}
+        submissions = [wrap(ticket) for ticket in listed if wrap and not written[ticket]]
+        error = batch_error(outcome, submissions, total)
+        error.failed_rows = tuple(filter(None, written.values()))
+        self.acknowledge()
+        raise error
 
 
-class WriterScope(Scope, Protocol):
-    """The part of a writer that its ledger keeps."""
-
-    def give_up(self) -> None:
-        """Fail every row that has no outcome, and refuse further ones."""
-
-    def release(self) -> bool:
-        """Give up, and warn about what is left. Return whether all failures were dispatched."""
-
-    def report(self, event: str) -> None:
-        """If rows are pending or have failed unreported, give up and warn."""
+#: A flush answers for a whole ledger, or for one of its writers.
+Scope: TypeAlias = "Ledger | Reporter"
 
 
 class Ledger:
@@ -159,7 +145,7 @@ class Ledger:
         self.log = producer.log
         self.pointer = self._open(producer.pointer)
         #: The open writers, and closed ones with undispatched failures, by ID.
-        self.writers: dict[int, WriterScope] = {}
+        self.writers: dict[int, Reporter] = {}
         self._pid = os.getpid()
 
     def _open(self, producer: CData) -> CData:
@@ -195,10 +181,10 @@ class Ledger:
             yield Ticket(owner.pointer)
 
     def begin_flush(self, *, closes: bool = False) -> Flush:
-        """Create a flush of all batches and writers."""
+        """End the linger time, and create a flush. It ``closes`` writers to all other rows."""
         return Flush(self.pointer, NULL, closes)
 
-    def handle(self, target: Waitable) -> Handle:
+    def handle(self, target: Ticket | Group | Flush) -> Handle:
         """Return a handle for ``wait``. Closing the producer does not close it."""
         return Handle("producer", target.pointer, self.log)
 
@@ -223,6 +209,11 @@ class Ledger:
         """Stop sending a writer's rows and warn about what is left. Never waits."""
         if (writer := self.writers.get(key)) is not None and writer.release():
             self.writers.pop(key, None)
+
+    def finish_at_exit(self) -> None:
+        """Flush work that was added after the exit flush. That flush covers its own callbacks."""
+        if shutdown.exit_flush.started and not self.is_dispatching():
+            shutdown.exit_flush.finish(self)
 
     def start_flush(self) -> None:
         """Send the writers' rows now."""

@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from itertools import compress, count, repeat
+from itertools import count
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
 from nervix_ffi._native import shutdown
+from nervix_ffi._native.atomic import take_claimed
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
-from nervix_ffi._results.submission import RowCounts, SubmissionOutcome
+from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, batch_error, least_certain
+from nervix_ffi._sync.flush import wait_for
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
 
@@ -23,8 +25,8 @@ Tag = TypeVar("Tag")
 class InFlight(Uncopyable, Generic[Tag]):
     """Batches in flight, each with a tag of your choice, returned in the order they finish.
 
-    >>> with session.open_producer("till") as producer:
-    ...     batches = nervix_ffi.InFlight(producer)
+    >>> producer = session.open_producer("till")
+    >>> with nervix_ffi.InFlight(producer) as batches:
     ...     batches.submit([{"item": "lamp", "cents": 4200}], "order 7")
     ...     tag, outcome = batches.next(timeout=10)
     >>> tag, outcome.completed, batches.counts.completed
@@ -35,6 +37,10 @@ class InFlight(Uncopyable, Generic[Tag]):
     garbage collected or Python exits. ``len()`` is the number of batches that were not returned
     yet. Threads can share it. See the guide "Producers".
 
+    The end of the block waits for every batch, closes this object, and raises BatchFailed for the
+    failures that were not returned. If the block raises, it waits for up to two seconds and logs
+    them instead. Either way, ``poll`` then returns the remaining tags and outcomes.
+
     Args:
         producer: The producer that sends the batches.
 
@@ -44,7 +50,8 @@ class InFlight(Uncopyable, Generic[Tag]):
 
     def __init__(self, producer: Producer) -> None:
         self.producer = producer
-        self._group = producer._ledger.new_group()
+        self._ledger = producer._ledger
+        self._group = self._ledger.new_group()
         self._keys = count(1)
         self._tags: dict[int, Tag] = {}
         #: The keys of finished batches, in order. Some may have been returned already.
@@ -59,6 +66,24 @@ class InFlight(Uncopyable, Generic[Tag]):
 
     def __repr__(self) -> str:
         return f"<InFlight: {len(self)} batches of {self.producer!r}>"
+
+    def __enter__(self) -> InFlight[Tag]:
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        if self._ledger.is_inherited:
+            self.close()
+        elif kind is None:
+            self._close(Deadline(None, None))
+            outcomes = (ticket.read() for ticket in self._group.submitted())
+            if failures := [each for each in outcomes if each and not each.completed]:
+                error = batch_error(least_certain(failures), count=len(failures))
+                self._finalizer.detach()
+                raise error
+        else:
+            self._close(Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
+            self._group.report("was closed")
+            self._finalizer.detach()
 
     @property
     def counts(self) -> RowCounts:
@@ -126,11 +151,11 @@ class InFlight(Uncopyable, Generic[Tag]):
             ClosedError: This object was closed.
         """
         deadline = Deadline(timeout, cancel)
-        self.producer._dispatch()
+        self._ledger.dispatch()
         while not (finished := self._take(every=False)):
             if self._closed:
                 raise ClosedError("the InFlight was closed")
-            self.producer._wait(self._group, deadline)
+            wait_for(self._ledger, self._group, deadline)
         return finished[0]
 
     def poll(self) -> list[tuple[Tag, SubmissionOutcome]]:
@@ -139,7 +164,7 @@ class InFlight(Uncopyable, Generic[Tag]):
         Returns:
             Their tags and outcomes, in the order in which they finished.
         """
-        self.producer._dispatch()
+        self._ledger.dispatch()
         return self._take(every=True)
 
     def close(
@@ -157,17 +182,21 @@ class InFlight(Uncopyable, Generic[Tag]):
             could still be withdrawn.
         """
         deadline = Deadline(timeout, cancel)
-        if self.producer._ledger.is_inherited:  # Its batches belong to the parent process.
+        if self._ledger.is_inherited:  # Its batches belong to the parent process.
             self._closed = True
             return []
-        with suppress(DeadlineError, CancelledError):
-            for ticket in [] if deadline.expired else self._group.submitted():
-                self.producer._wait(ticket, deadline)
-        self._closed = True
-        self._group.close()
+        self._close(deadline)
         if not self:  # Otherwise Ctrl-C could still keep the caller from seeing a failure.
             self._finalizer.detach()
         return self._take(every=True)
+
+    def _close(self, deadline: Deadline) -> None:
+        """Wait for the batches in flight, then give up on the rest."""
+        with suppress(DeadlineError, CancelledError):
+            for ticket in [] if deadline.expired else self._group.submitted():
+                wait_for(self._ledger, ticket, deadline)
+        self._closed = True
+        self._group.close()
 
     def _peek(self, *, every: bool) -> list[int]:
         """Return the keys of all finished batches, or of the first. This can be repeated."""
@@ -191,7 +220,6 @@ class InFlight(Uncopyable, Generic[Tag]):
                 with suppress(KeyError):  # Another thread has taken it.
                     if (outcome := tickets[key].read()) is not None:
                         found[key] = self._tags[key], outcome
-            # Unpacking runs no signal handler, so Ctrl-C cannot discard what it removes.
-            if taken := [*compress(found.values(), map(tickets.pop, found, repeat(None)))]:
+            if taken := take_claimed(found, tickets):
                 return taken
         return []

@@ -14,10 +14,11 @@ from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib, library
 from nervix_ffi._native.wait import wait
-from nervix_ffi._results.ledger import Flush, Ledger, Scope, Ticket, Waitable
+from nervix_ffi._results.ledger import Ledger, Ticket
 from nervix_ffi._results.submission import SubmissionOutcome, batch_error
 from nervix_ffi._sync.concurrency import convert
 from nervix_ffi._sync.endpoint import Endpoint
+from nervix_ffi._sync.flush import checkpoint, drain, give_up, wait_for
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._util.text import printable_name
@@ -99,7 +100,7 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         submission = self._start(data, cast, timeout, cancel)
-        self._finish_at_exit()
+        self._ledger.finish_at_exit()
         return submission
 
     def send(
@@ -168,6 +169,10 @@ class Producer(Endpoint):
             raise ClosedError("the producer was closed")
         return Writer(
             self,
+            self._handle,
+            self._ledger,
+            self._reopen_or_raise,
+            reopens=self._reopens,
             linger=linger,
             batch_rows=batch_rows,
             buffer_batches=buffer_batches,
@@ -320,7 +325,8 @@ class Producer(Endpoint):
                 ``result`` nor another flush has reported it.
             DeadlineError: The timeout expired. The batches stay in flight.
         """
-        self._flush(self._ledger, Deadline(timeout, cancel, MIN_WAIT_S))
+        flush = checkpoint(self._ledger, self._ledger, Deadline(timeout, cancel, MIN_WAIT_S))
+        flush.raise_failures(self.schema, partial(Submission, self))
 
     def close(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
         """Flush and close the producer (Client manual, P-8). It is safe to close it again.
@@ -338,22 +344,22 @@ class Producer(Endpoint):
             DeadlineError: The timeout expired.
         """
         deadline = Deadline(timeout, cancel)
-        if self._ledger.is_inherited:  # Its batches belong to the parent process.
+        ledger = self._ledger
+        if ledger.is_inherited:  # Its batches belong to the parent process.
             self._handle.close()
             return
-        ledger = self._ledger
         if ledger.is_dispatching():  # It would wait for the callback that it runs in.
             self._abort(0)
             return
         try:
-            flush = self._drain(ledger, deadline, closes=True)
+            flush = drain(ledger, ledger, deadline, closes=True)
             self._close(deadline)
-            self._drain(ledger, deadline)  # Other threads may have submitted meanwhile.
+            drain(ledger, ledger, deadline)  # Other threads may have submitted meanwhile.
         except BaseException as error:
             self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise
         try:
-            self._raise_failures(flush)
+            flush.raise_failures(self.schema, partial(Submission, self))
         except BatchFailed:
             self._stop_reporting()
             raise
@@ -376,17 +382,6 @@ class Producer(Endpoint):
     def _dispatch(self) -> None:
         """Run the callbacks and warnings that are due."""
         self._ledger.dispatch()
-
-    def _finish_at_exit(self) -> None:
-        """Flush work that was added after the exit flush. That flush covers its own callbacks."""
-        if shutdown.exit_flush.started and not self._ledger.is_dispatching():
-            shutdown.exit_flush.finish(self._ledger)
-
-    def _wait(self, target: Waitable, deadline: Deadline) -> None:
-        """Wait on a ticket or a group. Closing the producer does not end the wait."""
-        handle = self._ledger.handle(target)
-        limit = shutdown.limit(deadline)
-        wait(handle, target.wait_function, limit, TOKEN, between=self._dispatch)
 
     def _convert(self, data: BatchData | IpcData, cast: bool) -> Batch | IpcData:
         if not is_ipc(data):
@@ -424,50 +419,10 @@ class Producer(Endpoint):
             except ReopenRequiredError as error:
                 self._reopen_or_raise(error, deadline)
 
-    def _flush(self, scope: Scope, deadline: Deadline) -> None:
-        if scope.is_dispatching():
-            raise RuntimeError("cannot flush a writer while it delivers a failure")
-        self._raise_failures(self._drain(scope, deadline))
-
-    def _drain(self, scope: Scope, deadline: Deadline, *, closes: bool = False) -> Flush:
-        """Wait for the batches so far, and return the flush that has their failures."""
-        flush = scope.begin_flush(closes=closes)
-        handle = self._ledger.handle(flush)
-        try:
-            scope.watch()
-            scope.dispatch()
-            limit = shutdown.limit(deadline)
-            wait(handle, flush.wait_function, limit, TOKEN, between=scope.dispatch)
-        finally:
-            handle.log = None  # A traceback must not keep the session connected.
-        if closes:  # A callback may have submitted a batch, or a log handler written a row.
-            self._drain(scope, deadline)
-        return flush
-
-    def _give_up(self, scope: Scope, keys: list[int], seconds: float) -> None:
-        """Flush briefly, then fail and report what is left in the writers with these IDs."""
-        writers = list(filter(None, map(self._ledger.writers.get, keys)))
-        can_wait = not scope.is_dispatching()
-        try:
-            try:
-                if can_wait:
-                    with suppress(Error):
-                        self._drain(scope, Deadline(seconds, None), closes=True)
-            finally:
-                for writer in writers:
-                    writer.give_up()
-                deadline = Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S if can_wait else 0, None)
-                for writer in writers:
-                    with suppress(Error):  # Only a slow on_failure can delay this.
-                        self._drain(writer, deadline)
-        finally:
-            for key in keys:
-                self._ledger.release_writer(key)
-
     def _abort(self, seconds: float) -> None:
         """Flush briefly, close and log what is left, while another exception propagates."""
         try:
-            self._give_up(self._ledger, list(self._ledger.writers), seconds)
+            give_up(self._ledger, self._ledger, list(self._ledger.writers), seconds)
         finally:
             try:
                 with suppress(Error):
@@ -482,18 +437,6 @@ class Producer(Endpoint):
         if not self._ledger.writers:  # Otherwise their callbacks still run at exit.
             self._finalizer.detach()
         self._ledger.log = None  # It keeps the connection open.
-
-    def _raise_failures(self, flush: Flush) -> None:
-        """Raise one error for all failures that a flush has collected."""
-        if (failures := flush.read()) is None:
-            return
-        outcome, count, listed = failures
-        written = {ticket: ticket.read_rows(self.schema) for ticket in listed}
-        submissions = [Submission(self, ticket) for ticket in listed if not written[ticket]]
-        error = batch_error(outcome, submissions, count)
-        error.failed_rows = tuple(filter(None, written.values()))
-        flush.acknowledge()
-        raise error
 
 
 class Submission(Uncopyable):
@@ -559,9 +502,10 @@ class Submission(Uncopyable):
         """
         try:
             deadline = Deadline(timeout, cancel)
-            self.producer._dispatch()
+            ledger = self.producer._ledger
+            ledger.dispatch()
             while (outcome := self.outcome) is None:
-                self.producer._wait(self._ticket, deadline)
+                wait_for(ledger, self._ticket, deadline)
             if not outcome.completed:
                 failure = batch_error(outcome)
                 # Last, so that the producer still reports the batch if Ctrl-C comes first.

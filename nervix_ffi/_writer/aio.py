@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.packer import RowPacker
@@ -24,12 +24,14 @@ from nervix_ffi._results.submission import (
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._writer.aio_reporter import Reporter
 from nervix_ffi.aio._concurrency import check_callback
+from nervix_ffi.aio._flush import checkpoint, drain, give_up
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import DataError, DeadlineError, InvalidArgumentError, ReopenRequiredError
 
 if TYPE_CHECKING:
     from nervix_ffi._data.models import RowLike
     from nervix_ffi._ffi import CData
+    from nervix_ffi._results.ledger import Ledger
     from nervix_ffi.aio._producer import Producer
 
 #: Stands for any larger limit, such as an infinite linger time.
@@ -55,7 +57,11 @@ class Writer(Uncopyable):
     def __init__(
         self,
         producer: Producer,
+        handle: Handle,
+        ledger: Ledger,
+        explain_end: Callable[[ReopenRequiredError, Deadline], Awaitable[None]],
         *,
+        reopens: bool,
         linger: float,
         batch_rows: int,
         buffer_batches: int,
@@ -75,13 +81,14 @@ class Writer(Uncopyable):
             int(min(batch_rows, _MAX_LIMIT)),
             int(min(buffer_batches, _MAX_LIMIT)),
             bool(ordered),
-            bool(producer._reopens),
+            bool(reopens),
         )
-        ledger = producer._ledger
         writer = Owner("nxx_writer", lib.nxx_writer_free)
-        arguments = producer._handle.pointer, ledger.pointer, *options, writer.address
+        arguments = handle.pointer, ledger.pointer, *options, writer.address
         marshal.check(lib.nxx_producer_writer(*arguments))
         self.producer = producer
+        self._ledger = ledger
+        self._explain_end = explain_end
         self._pointer = writer.pointer
         self._packer = RowPacker(producer.schema, {"cast": bool(cast)}, self._pointer)
         self._append = self._packer.append
@@ -140,10 +147,12 @@ class Writer(Uncopyable):
                 return receipt
         return await self._write(packed, Deadline(timeout, cancel))
 
-    async def poll(self, timeout: float | None = 0, *, cancel: CancelToken | None = None) -> int:
-        """Deliver the failures that have arrived, or else wait for one.
+    async def poll(
+        self, timeout: float | None = 0, *, cancel: CancelToken | None = None
+    ) -> list[FailedRows]:
+        """Report the failures that have arrived, or else wait for one.
 
-        Calls that write, send or wait on the writer or its producer deliver them too, and so does
+        Calls that write, send or wait on the writer or its producer report them too, and so does
         an event loop. Call this in a blocking program that would otherwise be idle.
 
         Args:
@@ -151,7 +160,8 @@ class Writer(Uncopyable):
             cancel: A token that ends the wait.
 
         Returns:
-            The number of failed batches that were passed to ``on_failure`` or logged meanwhile.
+            The batches that were passed to ``on_failure`` or logged meanwhile. This does not handle
+            them: without ``on_failure``, the next ``flush`` still raises.
 
         Raises:
             ClosedError: The writer was closed, and no failures remain.
@@ -159,15 +169,19 @@ class Writer(Uncopyable):
         """
         deadline = Deadline(timeout, cancel)
         reporter = self._reporter
-        before = reporter.dispatched
-        await asyncio.sleep(0)  # A loop of polls must let a callback's task run.
+        failures: list[FailedRows] = []
+        reporter.polls[deadline] = failures
         try:
-            if reporter.dispatched == before:
-                await self._wait(reporter.group, lib.nxx_group_wait, deadline, TOKEN)
-        except DeadlineError:
-            deadline.check_token("no failure has arrived")
-        reporter.dispatch()
-        return reporter.dispatched - before
+            await asyncio.sleep(0)  # A loop of polls must let a callback's task run.
+            try:
+                if not failures:
+                    await self._wait(reporter.group, lib.nxx_group_wait, deadline, TOKEN)
+            except DeadlineError:
+                deadline.check_token("no failure has arrived")
+            reporter.dispatch()
+            return failures
+        finally:
+            del reporter.polls[deadline]
 
     async def flush(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -187,8 +201,9 @@ class Writer(Uncopyable):
             DeadlineError: The timeout expired. The rows stay buffered or in flight.
         """
         deadline = Deadline(timeout, cancel)
-        if not self.producer._ledger.is_inherited:
-            await self.producer._flush(self._reporter, deadline)
+        if not self._ledger.is_inherited:
+            flush = await checkpoint(self._ledger, self._reporter, deadline)
+            flush.raise_failures(self.producer.schema)
 
     async def close(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -208,22 +223,21 @@ class Writer(Uncopyable):
             DeadlineError: The timeout expired.
         """
         deadline = Deadline(timeout, cancel)
-        producer = self.producer
-        if producer._ledger.is_inherited:  # Its rows belong to the parent process.
+        if self._ledger.is_inherited:  # Its rows belong to the parent process.
             return
         if self._reporter.is_dispatching():  # It would wait for the callback that it runs in.
             await self._abort(0)
             return
         try:
-            flush = await producer._drain(self._reporter, deadline, closes=True)
+            flush = await drain(self._ledger, self._reporter, deadline, closes=True)
         except BaseException as error:
             await self._abort(min(shutdown.exit_flush_timeout(error), deadline.remaining()))
             raise
         try:
-            producer._raise_failures(flush)
+            flush.raise_failures(self.producer.schema)
         finally:
             self._receipt = None  # It refers back to the writer.
-            producer._ledger.release_writer(self._reporter.key)
+            self._ledger.release_writer(self._reporter.key)
 
     def stats(self) -> WriterStats:
         """Count the rows that were written, by state. This also works after ``close``.
@@ -234,7 +248,7 @@ class Writer(Uncopyable):
         return self._reporter.stats()
 
     async def _write(self, packed: bytes, deadline: Deadline) -> Receipt:
-        """Do whatever the fast path cannot: deliver failures, wait for room, start a batch."""
+        """Do whatever the fast path cannot: report failures, wait for room, start a batch."""
         await asyncio.sleep(0)  # A loop of writes must let other tasks run.
         reporter = self._reporter
         reporter.watch()
@@ -249,18 +263,18 @@ class Writer(Uncopyable):
         except InvalidArgumentError as error:
             raise DataError(str(error)) from None
         receipt = self._receipt = Receipt(self, batch[0], native.pointer)
-        self.producer._finish_at_exit()
+        self._ledger.finish_at_exit()
         return receipt
 
     async def _wait(
         self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
     ) -> None:
-        """Make a native call, and deliver failures while it waits."""
-        handle = Handle("writer", pointer, self.producer._ledger.log)
+        """Make a native call, and report failures while it waits."""
+        handle = Handle("writer", pointer, self._ledger.log)
         try:
             await wait(handle, function, deadline, *arguments, between=self._reporter.dispatch)
         except ReopenRequiredError as error:  # It is final, so this only adds the reason.
-            await self.producer._reopen_or_raise(error, deadline)
+            await self._explain_end(error, deadline)
             raise
         finally:
             handle.log = None  # A traceback must not keep the session connected.
@@ -268,7 +282,7 @@ class Writer(Uncopyable):
     async def _abort(self, seconds: float) -> None:
         """Flush briefly and report what is left, while another exception propagates."""
         self._receipt = None  # It refers back to the writer.
-        await self.producer._give_up(self._reporter, [self._reporter.key], seconds)
+        await give_up(self._ledger, self._reporter, [self._reporter.key], seconds)
 
 
 class Receipt(Uncopyable):

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 import weakref
-from collections.abc import Callable
 from contextvars import Context, copy_context
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any
 
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -16,26 +15,14 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._writer import sync_reporter as blocking
 from nervix_ffi._writer.sync_reporter import FailureReport
 from nervix_ffi.aio._wait import watch
-
-if TYPE_CHECKING:
-    from nervix_ffi._data.schema import Schema
-    from nervix_ffi._ffi import CData
-    from nervix_ffi._results.ledger import Ledger
-    from nervix_ffi._results.submission import FailedRows
-    from nervix_ffi.errors import Error
+from nervix_ffi.errors import Error
 
 
 class Reporter(blocking.Reporter):
     """Runs one async callback at a time, so that a slow one causes backpressure."""
 
-    def __init__(
-        self,
-        ledger: Ledger,
-        writer: CData,
-        schema: Schema,
-        on_failure: Callable[[FailedRows], object] | None,
-    ) -> None:
-        super().__init__(ledger, writer, schema, on_failure)
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self._context = copy_context()
         self._watching_loop: weakref.ref[asyncio.AbstractEventLoop] | None = None
         self._running: tuple[asyncio.Future[object], FailureReport] | None = None

@@ -47,7 +47,7 @@ _REPORTS: ContextVar[tuple[FailureReport, ...]] = ContextVar("reports", default=
 
 
 class Reporter:
-    """Passes failed batches to ``on_failure`` or to the log. It is the ledger's ``WriterScope``.
+    """Passes failed batches to ``on_failure`` or to the log.
 
     The core keeps each failure until a caller takes it, and flushes wait until it is settled.
     Callers take different failures, so none waits for another's callback or log handler.
@@ -65,8 +65,8 @@ class Reporter:
         check(lib.nxx_writer_group(writer, key, group.address))
         self.key: int = key[0]
         self.group = group.pointer
-        #: The number of failures that were taken so far.
-        self.dispatched = 0
+        #: The failures that were taken during each pending call of ``Writer.poll``.
+        self.polls: dict[object, list[FailedRows]] = {}
         self._name = ledger.name
         self._ledger = ledger.pointer  # A cycle with the Ledger would keep the session connected.
         self._writer = writer
@@ -153,7 +153,8 @@ class Reporter:
         _REPORTS.set((*_REPORTS.get(), report))
         try:
             if lib.nxx_writer_take_failure(self._writer, report.failure.address):
-                self.dispatched += 1
+                for failures in self.polls.copy().values():
+                    failures.append(self._read(report))
                 self._handle(report)
         except BaseException:
             report.settle(handled=False)

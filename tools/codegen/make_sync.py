@@ -21,6 +21,7 @@ MODULES = {
             "consumer",
             "endpoint",
             "execution",
+            "flush",
             "in_flight",
             "producer",
             "session",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -63,6 +63,57 @@ def test_close_returns_the_rest(nervix: Any, node: LoopbackNode, session: Any) -
             with pytest.raises(nervix.ClosedError):
                 call()
     assert (batches.close(), batches.counts) == ([], nervix.RowCounts(completed=2, unknown=2))
+
+
+@pytest.mark.parametrize("is_returned", [False, True])
+def test_block_raises_for_failures_that_were_not_returned(
+    nervix: Any,
+    node: LoopbackNode,
+    session: Any,
+    caplog: pytest.LogCaptureFixture,
+    is_returned: bool,
+) -> None:
+    override_reply(node, SUBMIT, "Rejected")
+    expected = nullcontext() if is_returned else pytest.raises(nervix.errors.ProcessingFailed)
+    with session.open_producer("till") as till:
+        with expected, nervix.InFlight(till) as batches:
+            batches.submit(ROWS, "failed")
+            if is_returned:
+                batches.next(timeout=TIMEOUT_S)
+            batches.submit(ROWS, "completed")
+        assert batches.counts == nervix.RowCounts(completed=2, failed=2)
+        with pytest.raises(nervix.ClosedError):
+            batches.submit(ROWS, "late")
+    tags = {tag for tag, _ in batches.poll()}
+    assert tags == ({"completed"} if is_returned else {"failed", "completed"})
+    assert reports(caplog) == []
+
+
+def test_block_that_raises_logs_the_rest_once(
+    nervix: Any,
+    node: LoopbackNode,
+    session: Any,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def fail() -> None:
+        with nervix.InFlight(till) as batches:
+            override_reply(node, SUBMIT, "Rejected")
+            batches.submit(ROWS, "failed")
+            till.flush()
+            node.control("delay", kind=SUBMIT, when="after")
+            batches.submit(ROWS, "held")
+            wait(node, held=1)
+            raise ZeroDivisionError
+
+    monkeypatch.setattr(f"{nervix.__name__}._native.shutdown.EXIT_FLUSH_TIMEOUT_S", 0.01)
+    with session.open_producer("till") as till:
+        with pytest.raises(ZeroDivisionError):
+            fail()
+        assert reports(caplog) == [(1, 1)]
+        node.control("release")
+    gc.collect()
+    assert reports(caplog) == [(1, 1)]
 
 
 def test_threads_get_each_batch_once(nervix: Any, session: Any) -> None:

@@ -214,6 +214,8 @@ CASES: dict[str, Case] = {
     "Submission.identity": lambda w: w.submission.identity,
     "Submission.outcome": lambda w: w.submission.outcome,
     "Submission.result": lambda w: w.submission.result(),
+    "InFlight.__enter__": lambda w: block(w.in_flight),
+    "InFlight.__enter__ failing": lambda w: failing_block(w.in_flight),
     "InFlight.close": lambda w: w.in_flight.close(),
     "InFlight.counts": lambda w: w.in_flight.counts,
     "InFlight.next": lambda w: w.in_flight.next(),

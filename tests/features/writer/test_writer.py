@@ -498,15 +498,16 @@ def test_idle_program_hears_of_a_failure_in_its_next_call(node, session, call):
 
 
 @pytest.mark.parametrize("call", ["poll", "result"])
-def test_waiting_call_delivers_a_failure_at_once(node, session, call):
+def test_waiting_call_reports_a_failure_at_once(node, session, call):
     cancel = nervix_ffi.CancelToken(TIMEOUT_S)
     with session.open_producer("gated") as producer, session.open_consumer("out") as consumer:
         writer = producer.writer(linger=0.1, on_failure=lambda _: cancel.trigger())
-        assert writer.poll() == 0
+        assert writer.poll() == []
         override_reply(node, SUBMIT, "Draining", nth=1 if call == "poll" else 2)
         if call == "poll":
             writer.write({"id": 1})
-            assert writer.poll(None, cancel=cancel) == 1
+            failures = writer.poll(None, cancel=cancel)
+            assert states(failures) == [(1, SubmissionResult.NOT_ADMITTED)]
         else:
             held = producer.submit(rows(2))
             writer.write({"id": 1})
@@ -517,7 +518,21 @@ def test_waiting_call_delivers_a_failure_at_once(node, session, call):
         writer.poll()
 
 
-def test_producer_flush_delivers_for_one_writer_while_it_waits_for_another(node, session):
+@pytest.mark.usefixtures("each_api")
+def test_poll_returns_failures_without_handling_them(node):
+    with connect(node) as session, session.open_producer("quick") as producer:
+        writer = producer.writer(linger=0.1)
+        override_reply(node, SUBMIT, "Draining")
+        writer.write({"id": 1})
+        failures = writer.poll(TIMEOUT_S)
+        assert states(failures) == [(1, SubmissionResult.NOT_ADMITTED)]
+        assert writer.poll() == []
+        with pytest.raises(errors.NotAdmitted) as caught:
+            writer.flush()
+        assert caught.value.failed_rows == tuple(failures)
+
+
+def test_producer_flush_reports_for_one_writer_while_it_waits_for_another(node, session):
     cancel = nervix_ffi.CancelToken(TIMEOUT_S)
     with session.open_producer("gated") as producer, session.open_consumer("out") as consumer:
         options = {"linger": NEVER, "on_failure": lambda _: cancel.trigger()}
@@ -531,7 +546,7 @@ def test_producer_flush_delivers_for_one_writer_while_it_waits_for_another(node,
 
 
 @pytest.mark.parametrize("kind", ["plain", "async"])
-def test_idle_loop_delivers_in_the_context_of_the_writer(node, kind):
+def test_idle_loop_reports_in_the_context_of_the_writer(node, kind):
     tenant = contextvars.ContextVar("tenant")
 
     async def main():
@@ -598,7 +613,7 @@ def test_slow_async_callback_causes_backpressure(node):
     asyncio.run(main())
 
 
-def test_callback_and_log_handler_can_write_and_deliver_nothing(node, session):
+def test_callback_and_log_handler_can_write_and_report_nothing(node, session):
     calls = []
 
     def write_inside(number):
@@ -672,7 +687,7 @@ def test_signal_handler_at_every_point(node, session, handler):
         for point in itertools.count():
             override_reply(node, SUBMIT, "Draining")
             write()
-            writer._reporter.begin_flush()  # Sends the row, and leaves its failure undelivered.
+            writer._reporter.begin_flush()  # Sends the row, and leaves its failure unreported.
             eventually(lambda: not writer.stats().pending)
             points = itertools.count()
             interruption = None
