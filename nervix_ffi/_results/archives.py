@@ -3,15 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._native.library import has_extension, lib
-from nervix_ffi._native.marshal import call_with_outputs, read_json
-from nervix_ffi._native.partial import partial_result
 from nervix_ffi._util.times import Timestamp
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 @dataclass(frozen=True)
@@ -158,52 +151,3 @@ class Restore:
     users: RestoredUsers | None
     domains: tuple[RestoredDomain, ...]
     steps: tuple[RestoreStep, ...]
-
-
-def _read_details(outcome: CData) -> dict[str, Any]:
-    details: dict[str, Any] = read_json(lib.nxx_outcome_archive, outcome) or {}
-    for record in (details, *details.get("domains", ())):
-        for name in ("captured_at", "retained_until", "engaged_at", "released_at"):
-            if record.get(name) is not None:
-                record[name] = Timestamp(record[name])
-    return details
-
-
-def read_upload(outcome: CData) -> Upload | None:
-    """Read the result of a completed upload from a native outcome."""
-    details = _read_details(outcome)
-    return Upload(**details) if "version" in details else None
-
-
-def read_backup(outcome: CData) -> Backup | None:
-    """Read the summary of a completed backup from a native outcome."""
-    values = call_with_outputs(lib.nx_outcome_backup, outcome, out="uint64_t bytes")
-    if values is None:
-        return None
-    summary = {"total_bytes": values[0], "digest": values[1].hex()}
-    if not has_extension("nxx_outcome_archive"):
-        return partial_result(Backup, summary)
-    details = _read_details(outcome)
-    details["domains"] = tuple(BackupDomain(**domain) for domain in details["domains"])
-    return Backup(**details | summary)
-
-
-def read_restore(outcome: CData) -> Restore | None:
-    """Read the report of a restore from a native outcome."""
-    values = call_with_outputs(
-        lib.nx_outcome_restore, outcome, out="bool uint64_t uint64_t uint64_t bool"
-    )
-    if values is None:
-        return None
-    names = "dry_run", "domain_count", "resource_versions", "models", "failed"
-    summary = dict(zip(names, values, strict=True))
-    if not has_extension("nxx_outcome_archive"):
-        return partial_result(Restore, summary)
-    details = _read_details(outcome)
-    details["users"] = details["users"] and RestoredUsers(**details["users"])
-    details["domains"] = tuple(
-        RestoredDomain(**domain | {"status": domain["status"].lower()})
-        for domain in details["domains"]
-    )
-    details["steps"] = tuple(RestoreStep(**step) for step in details["steps"])
-    return Restore(**details | summary)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.arrow import Exported
 from nervix_ffi._data.schema import read_schema
@@ -11,7 +11,15 @@ from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, read_json
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.partial import partial_result
-from nervix_ffi._results.archives import read_backup, read_restore, read_upload
+from nervix_ffi._results.archives import (
+    Backup,
+    BackupDomain,
+    Restore,
+    RestoredDomain,
+    RestoredUsers,
+    RestoreStep,
+    Upload,
+)
 from nervix_ffi._results.graph import Domain
 from nervix_ffi._results.outcome import (
     Diagnostic,
@@ -24,17 +32,56 @@ from nervix_ffi._results.outcome import (
     TransactionStatus,
 )
 from nervix_ffi._util.enum import enum_or_int
-from nervix_ffi._util.times import Duration
+from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-_DIAGNOSTIC = "text bool uint32_t uint32_t"
+#: The keys of the details whose values are nanoseconds.
+_TIME_TYPES = {
+    **dict.fromkeys(("captured_at", "retained_until", "engaged_at", "released_at"), Timestamp),
+    **dict.fromkeys(("period", "skew"), Duration),
+}
 
 
-def _make_diagnostic(query: str, message: str, has_span: bool, start: int, end: int) -> Diagnostic:
-    return Diagnostic(redact(message, query), (start, end) if has_span else None)
+def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
+    """Copy a native outcome, redacting the secrets of ``query``."""
+    details = {}
+    if has_extension("nxx_outcome_details"):
+        details = read_json(lib.nxx_outcome_details, outcome)
+    disposition = enum_or_int(Disposition, lib.nx_outcome_disposition(outcome))
+    (message,) = call_with_outputs(lib.nx_outcome_message, outcome, out="text")
+    reference = call_with_outputs(lib.nx_outcome_execution_reference, outcome, out="text")
+    count = lib.nx_outcome_diagnostic_count(outcome)
+    known = {
+        "disposition": disposition,
+        "message": _redact_failure(disposition, message, query),
+        "reference": reference and reference[0],
+        "query": redact(query),
+        "diagnostics": tuple(_read_diagnostic(outcome, index, query) for index in range(count)),
+        "subscription": _read_subscription(outcome),
+        "backup": _read_backup(outcome, details.get("backup")),
+        "restore": _read_restore(outcome, details.get("restore")),
+        "line": line,
+    }
+    if has_extension("nxx_outcome_upload_failure"):
+        cause = call_with_outputs(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
+        known["upload_failure"] = cause and enum_or_int(UploadFailure, cause[0])
+    if not details:
+        return partial_result(Outcome, known)
+    return Outcome(
+        **known,
+        statements=tuple(_make_statement(statement, query) for statement in details["statements"]),
+        origin=details["origin"] and enum_or_int(Origin, details["origin"]),
+        already_existed=details["already_existed"],
+        transaction=details["transaction"] and _make_transaction(details["transaction"], query),
+        preview=details["preview"] and _make_preview(**details["preview"]),
+        impact=details["impact"] and _make_impact(**details["impact"]),
+        upload=details["upload"] and Upload(**details["upload"]),
+        domains=tuple(Domain(**_convert_times(domain)) for domain in details["domains"]),
+        state=details["state"] and _read_state(outcome, **details["state"]),
+    )
 
 
 def _redact_failure(disposition: int, message: str, query: str) -> str:
@@ -42,25 +89,41 @@ def _redact_failure(disposition: int, message: str, query: str) -> str:
     return message if disposition == Disposition.COMPLETED else redact(message, query)
 
 
-def _read_statement(outcome: CData, index: int, query: str) -> StatementOutcome:
-    disposition, existed, message, count = call_with_outputs(
-        lib.nxx_outcome_statement, outcome, index, out="nx_disposition bool text size_t"
+def _convert_times(record: dict[str, Any]) -> dict[str, Any]:
+    return record | {
+        key: kind(record[key]) for key, kind in _TIME_TYPES.items() if record.get(key) is not None
+    }
+
+
+def _read_diagnostic(outcome: CData, index: int, query: str) -> Diagnostic:
+    message, has_span, start, end = call_with_outputs(
+        lib.nx_outcome_diagnostic, outcome, index, out="text bool uint32_t uint32_t"
     )
-    diagnostics = (
-        _make_diagnostic(
-            query,
-            *call_with_outputs(
-                lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC
-            ),
-        )
-        for number in range(count)
+    return Diagnostic(redact(message, query), (start, end) if has_span else None)
+
+
+def _make_statement(report: dict[str, Any], query: str) -> StatementOutcome:
+    diagnostics = tuple(
+        Diagnostic(redact(item["message"], query), item["span"] and tuple(item["span"]))
+        for item in report["diagnostics"]
     )
-    return StatementOutcome(
-        enum_or_int(Disposition, disposition),
-        existed,
-        _redact_failure(disposition, message, query),
-        tuple(diagnostics),
-    )
+    disposition = enum_or_int(Disposition, report["disposition"])
+    message = _redact_failure(disposition, report["message"], query)
+    return StatementOutcome(disposition, report["already_existed"], message, diagnostics)
+
+
+def _make_transaction(status: dict[str, Any], query: str) -> TransactionStatus:
+    status["state"] = enum_or_int(TransactionState, status["state"])
+    status["error"] = status["error"] and redact(status["error"], query)
+    return TransactionStatus(**status)
+
+
+def _make_preview(transaction: str, position: int, digest: str) -> PreviewId:
+    return PreviewId(transaction, position, bytes.fromhex(digest))
+
+
+def _make_impact(preview: dict[str, Any], problems: list[str]) -> ImpactReport:
+    return ImpactReport(_make_preview(**preview), tuple(problems))
 
 
 def _read_subscription(outcome: CData) -> OpenedSubscription | None:
@@ -73,117 +136,37 @@ def _read_subscription(outcome: CData) -> OpenedSubscription | None:
     return OpenedSubscription(name, generation, read_schema(schema.pointer))
 
 
-def _read_impact(outcome: CData) -> ImpactReport | None:
-    report = read_json(lib.nxx_outcome_impact, outcome)
-    if report is None:
+def _read_backup(outcome: CData, details: dict[str, Any] | None) -> Backup | None:
+    values = call_with_outputs(lib.nx_outcome_backup, outcome, out="uint64_t bytes")
+    if values is None:
         return None
-    preview = PreviewId(report["transaction"], report["position"], bytes.fromhex(report["basis"]))
-    return ImpactReport(preview, tuple(report["problems"]))
+    summary = {"total_bytes": values[0], "digest": values[1].hex()}
+    if details is None:
+        return partial_result(Backup, summary)
+    details["domains"] = tuple(BackupDomain(**_convert_times(item)) for item in details["domains"])
+    return Backup(**summary, **_convert_times(details))
 
 
-def _read_transaction(outcome: CData, query: str) -> TransactionStatus | None:
-    status = call_with_outputs(
-        lib.nxx_outcome_transaction,
-        outcome,
-        out="text text nxx_transaction_state uint64_t uint64_t",
+def _read_restore(outcome: CData, details: dict[str, Any] | None) -> Restore | None:
+    values = call_with_outputs(
+        lib.nx_outcome_restore, outcome, out="bool uint64_t uint64_t uint64_t bool"
     )
-    if status is None:
+    if values is None:
         return None
-    identity, domain, state, accepted, applied = status
-    failure = call_with_outputs(lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text")
-    operation, error = failure or (None, None)
-    return TransactionStatus(
-        identity,
-        domain,
-        enum_or_int(TransactionState, state),
-        accepted,
-        applied,
-        operation,
-        error and redact(error, query),
-    )
+    names = "dry_run", "domain_count", "resource_versions", "models", "failed"
+    summary = dict(zip(names, values, strict=True))
+    if details is None:
+        return partial_result(Restore, summary)
+    details["users"] = details["users"] and RestoredUsers(**details["users"])
+    details["domains"] = tuple(RestoredDomain(**domain) for domain in details["domains"])
+    details["steps"] = tuple(RestoreStep(**step) for step in details["steps"])
+    return Restore(**summary, **_convert_times(details))
 
 
-def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
-    """Copy a native outcome, redacting the secrets of ``query``."""
-    disposition = enum_or_int(Disposition, lib.nx_outcome_disposition(outcome))
-    (message,) = call_with_outputs(lib.nx_outcome_message, outcome, out="text")
-    message = _redact_failure(disposition, message, query)
-    references = call_with_outputs(lib.nx_outcome_execution_reference, outcome, out="text")
-    reference = references[0] if references else None
-    diagnostics = [
-        _make_diagnostic(
-            query, *call_with_outputs(lib.nx_outcome_diagnostic, outcome, index, out=_DIAGNOSTIC)
-        )
-        for index in range(lib.nx_outcome_diagnostic_count(outcome))
-    ]
-    if not has_extension("nxx_outcome_"):
-        known = {
-            "disposition": disposition,
-            "message": message,
-            "reference": reference,
-            "query": redact(query),
-            "diagnostics": tuple(diagnostics),
-            "subscription": _read_subscription(outcome),
-            "backup": read_backup(outcome),
-            "restore": read_restore(outcome),
-            "line": line,
-        }
-        if has_extension("nxx_outcome_upload_failure"):
-            known["upload_failure"] = _read_upload_failure(outcome)
-        return partial_result(Outcome, known)
-    raw_origin = call_with_outputs(lib.nxx_outcome_origin, outcome, out="nxx_origin")
-    admission = call_with_outputs(
-        lib.nxx_outcome_admission, outcome, out="uint64_t text uint64_t bytes"
-    )
-    return Outcome(
-        disposition,
-        message,
-        reference,
-        redact(query),
-        tuple(diagnostics),
-        statements=tuple(
-            [
-                _read_statement(outcome, index, query)
-                for index in range(lib.nxx_outcome_statement_count(outcome))
-            ]
-        ),
-        origin=None if raw_origin is None else enum_or_int(Origin, raw_origin[0]),
-        already_existed=lib.nxx_outcome_already_existed(outcome),
-        subscription=_read_subscription(outcome),
-        transaction=_read_transaction(outcome, query),
-        impact=_read_impact(outcome),
-        preview=None if admission is None else PreviewId(*admission[1:]),
-        upload=read_upload(outcome),
-        upload_failure=_read_upload_failure(outcome),
-        backup=read_backup(outcome),
-        restore=read_restore(outcome),
-        domains=_read_domains(outcome),
-        state=_read_state(outcome),
-        line=line,
-    )
-
-
-def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
-    values = call_with_outputs(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
-    return None if values is None else enum_or_int(UploadFailure, values[0])
-
-
-def _read_domains(outcome: CData) -> tuple[Domain, ...]:
-    domains = read_json(lib.nxx_outcome_domains, outcome) or ()
-    for domain in domains:
-        domain |= {
-            key: Duration(domain[key]) for key in ("period", "skew") if domain[key] is not None
-        }
-    return tuple(Domain(**domain) for domain in domains)
-
-
-def _read_state(outcome: CData) -> StatePage | None:
-    page = call_with_outputs(lib.nxx_outcome_state, outcome, out="size_t text")
-    if page is None:
-        return None
-    parts = []
-    for part in range(page[0]):
+def _read_state(outcome: CData, parts: int, continuation: str) -> StatePage:
+    batches = []
+    for part in range(parts):
         out = Owner("nx_batch", lib.nx_batch_release)
         check(lib.nxx_outcome_state_part(outcome, part, out.address))
-        parts.append(Exported(out.pointer))
-    return StatePage(tuple(parts), page[1])
+        batches.append(Exported(out.pointer))
+    return StatePage(tuple(batches), continuation)

@@ -537,7 +537,7 @@ class Session(Uncopyable):
         Raises:
             UnsupportedError: The official library is loaded, which reports only text.
         """
-        require("nxx_outcome_domains", "domains()")
+        require("nxx_outcome_details", "domains()")
         return list(self.execute("LIST DOMAINS;", timeout=timeout, cancel=cancel).domains)
 
     def list_names(
@@ -963,7 +963,7 @@ class Session(Uncopyable):
             CommandFailed: The relay keeps no state, or the state kept changing between pages.
             RejectedError: The server is an older one that reports state only as text.
         """
-        require("nxx_outcome_state", "relay_state()")
+        require("nxx_outcome_details", "relay_state()")
         arrow = import_pyarrow()
         deadline = Deadline(timeout, cancel)
         parts: list[pyarrow.RecordBatch] = []

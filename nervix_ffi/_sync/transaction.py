@@ -66,13 +66,13 @@ class Transaction(Uncopyable):
     @property
     def status(self) -> TransactionStatus | None:
         """The status after the latest command, or None before BEGIN. Needs the bundled library."""
-        require("nxx_outcome_transaction", "Transaction.status")
+        require("nxx_outcome_details", "Transaction.status")
         return self._status
 
     @property
     def preview(self) -> PreviewId | None:
         """The latest preview, for ``commit(expected=...)``. Needs the bundled library."""
-        require("nxx_outcome_admission", "Transaction.preview")
+        require("nxx_outcome_details", "Transaction.preview")
         return self._preview
 
     def _binding(self) -> int:

@@ -179,7 +179,7 @@ def open_session(*, needs_domain: bool = True) -> Session:
         raise
     # An empty --domain selects none, to resume a command that was sent without one.
     wants_domain = session.domain is None and (needs_domain or target["domain"] != "")
-    if wants_domain and has_extension("nxx_outcome_domains"):
+    if wants_domain and has_extension("nxx_outcome_details"):
         names = [domain.name for domain in session.domains()]
         if len(names) == 1:
             session.use(names[0])

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use nervix_batch::Batch;
 use nervix_client::batch_error;
-use nervix_engine::{Error, ErrorKind, Outcome, StatementReport};
+use nervix_engine::{Error, ErrorKind, Outcome};
 use nervix_wire::types::{
-    Cell, Diagnostic, OutcomeOrigin, RestoreMode, RestoreStepOutcome, RestoredDomain, RowSchema,
-    ServerBody, StateInspectionPage, StateInspectionResult, StateInspectionSection, StateRowFrame,
-    SubscriptionHandle, TransactionState, UploadFailure,
+    Cell, RestoreMode, RestoreStepOutcome, RestoredDomain, RowSchema, ServerBody,
+    StateInspectionPage, StateInspectionResult, StateInspectionSection, StateRowFrame,
+    SubscriptionHandle, UploadFailure,
 };
 use nervix_wire::{
     decode_server, decode_state_rows, encode_rows, Dialect, Frame, Part, ProtocolVersion,
@@ -17,7 +17,7 @@ use nervix_wire::{
 use crate::arguments::{
     export, export_free, invalid, FfiResult, MaybeOut, MaybeOutBytes, Out, OutBytes, Text,
 };
-use crate::report::{impact, report};
+use crate::report::details;
 use crate::text::TextObject;
 
 /// nx_outcome.
@@ -29,19 +29,10 @@ impl OutcomeObject {
     pub(crate) fn new(outcome: Arc<Outcome>) -> Self {
         Self { outcome }
     }
-
-    fn statement(&self, index: usize) -> FfiResult<&StatementReport> {
-        let count = self.outcome.statements.len();
-        self.outcome.statements.get(index).ok_or_else(|| {
-            invalid(format!(
-                "there is no statement {index}: the outcome has {count}"
-            ))
-        })
-    }
 }
 
 /// Iterates over the row frames of a state. An empty section counts as one part.
-fn state_parts(
+pub(crate) fn state_parts(
     page: &StateInspectionPage,
 ) -> impl Iterator<Item = (&StateInspectionSection, Option<&StateRowFrame>)> {
     let sections = page.units.iter().flat_map(|unit| &unit.sections);
@@ -92,46 +83,6 @@ fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -
     }
 }
 
-fn origin_number(origin: OutcomeOrigin) -> i32 {
-    match origin {
-        OutcomeOrigin::Executed => 1,
-        OutcomeOrigin::Recovered => 2,
-    }
-}
-
-fn state_number(state: &TransactionState) -> i32 {
-    match state {
-        TransactionState::TransactionOpen => 1,
-        TransactionState::TransactionCommitting => 2,
-        TransactionState::TransactionCommitted => 3,
-        TransactionState::TransactionFailed(_) => 4,
-        TransactionState::TransactionReverted => 5,
-        TransactionState::TransactionExpired => 6,
-    }
-}
-
-fn put_diagnostic(
-    all: &[Diagnostic],
-    index: usize,
-    message: OutBytes,
-    has_span: Out<bool>,
-    (start, end): (Out<u32>, Out<u32>),
-) -> FfiResult {
-    let Some(diagnostic) = all.get(index) else {
-        let count = all.len();
-        return Err(invalid(format!(
-            "there is no diagnostic {index}: there are {count}"
-        )));
-    };
-    message.put(&diagnostic.message)?;
-    has_span.put(diagnostic.span.is_some())?;
-    if let Some(span) = diagnostic.span {
-        start.put(span.start)?;
-        end.put(span.end)?;
-    }
-    Ok(())
-}
-
 export! {
     fn nx_outcome_disposition(outcome: &OutcomeObject) -> i32 {
         outcome.outcome.disposition as i32
@@ -161,7 +112,18 @@ export! {
         start: Out<u32>,
         end: Out<u32>,
     ) -> FfiResult {
-        put_diagnostic(&outcome.outcome.diagnostics, index, message, has_span, (start, end))
+        let diagnostics = &outcome.outcome.diagnostics;
+        let Some(diagnostic) = diagnostics.get(index) else {
+            let count = diagnostics.len();
+            return Err(invalid(format!("there is no diagnostic {index}: there are {count}")));
+        };
+        message.put(&diagnostic.message)?;
+        has_span.put(diagnostic.span.is_some())?;
+        if let Some(span) = diagnostic.span {
+            start.put(span.start)?;
+            end.put(span.end)?;
+        }
+        Ok(())
     }
 
     fn nx_outcome_subscription(
@@ -212,21 +174,8 @@ export! {
         true
     }
 
-    fn nxx_outcome_archive(outcome: &OutcomeObject, out: Out<*mut TextObject>) -> bool {
-        report(&outcome.outcome).is_some_and(|json| out.put_boxed(TextObject(json)).is_ok())
-    }
-
-    fn nxx_outcome_state(
-        outcome: &OutcomeObject,
-        parts: MaybeOut<usize>,
-        (continuation, continuation_len): MaybeOutBytes,
-    ) -> bool {
-        let Some(StateInspectionResult::StateInspectionPage(page)) = &outcome.outcome.state else {
-            return false;
-        };
-        parts.put(state_parts(page).count());
-        continuation.put(page.continuation.as_deref().unwrap_or_default());
-        true
+    fn nxx_outcome_details(outcome: &OutcomeObject, out: Out<*mut TextObject>) -> bool {
+        out.put_boxed(TextObject::json(&details(&outcome.outcome))).is_ok()
     }
 
     fn nxx_outcome_state_part(
@@ -250,11 +199,6 @@ export! {
         }
     }
 
-    fn nxx_outcome_origin(outcome: &OutcomeObject, origin: MaybeOut<i32>) -> bool {
-        let number = outcome.outcome.origin.map(origin_number);
-        number.map(|number| origin.put(number)).is_some()
-    }
-
     fn nxx_outcome_upload_failure(outcome: &OutcomeObject, failure: MaybeOut<i32>) -> bool {
         let code = outcome.outcome.upload_failure.map(|cause| match cause {
             UploadFailure::InvalidStream => 1,
@@ -265,98 +209,6 @@ export! {
             UploadFailure::IdentityConflict => 6,
         });
         code.map(|code| failure.put(code)).is_some()
-    }
-
-    fn nxx_outcome_already_existed(outcome: &OutcomeObject) -> bool {
-        outcome.outcome.already_existed
-    }
-
-    fn nxx_outcome_statement_count(outcome: &OutcomeObject) -> usize {
-        outcome.outcome.statements.len()
-    }
-
-    fn nxx_outcome_statement(
-        outcome: &OutcomeObject,
-        index: usize,
-        disposition: Out<i32>,
-        already_existed: Out<bool>,
-        (message, message_len): OutBytes,
-        diagnostic_count: Out<usize>,
-    ) -> FfiResult {
-        let statement = outcome.statement(index)?;
-        disposition.put(statement.disposition as i32)?;
-        already_existed.put(statement.already_existed)?;
-        message.put(&statement.message)?;
-        diagnostic_count.put(statement.diagnostics.len())
-    }
-
-    fn nxx_outcome_statement_diagnostic(
-        outcome: &OutcomeObject,
-        index: usize,
-        diagnostic: usize,
-        (message, message_len): OutBytes,
-        has_span: Out<bool>,
-        start: Out<u32>,
-        end: Out<u32>,
-    ) -> FfiResult {
-        let all = &outcome.statement(index)?.diagnostics;
-        put_diagnostic(all, diagnostic, message, has_span, (start, end))
-    }
-
-    fn nxx_outcome_transaction(
-        outcome: &OutcomeObject,
-        (id, id_len): MaybeOutBytes,
-        (domain, domain_len): MaybeOutBytes,
-        state: MaybeOut<i32>,
-        accepted: MaybeOut<u64>,
-        applied: MaybeOut<u64>,
-    ) -> bool {
-        let Some(status) = &outcome.outcome.transaction else {
-            return false;
-        };
-        id.put(&status.transaction_id);
-        domain.put(&status.domain);
-        state.put(state_number(&status.state));
-        accepted.put(status.accepted_operations);
-        applied.put(status.applied_operations);
-        true
-    }
-
-    fn nxx_outcome_transaction_failure(
-        outcome: &OutcomeObject,
-        operation: MaybeOut<u64>,
-        (error, error_len): MaybeOutBytes,
-    ) -> bool {
-        let status = outcome.outcome.transaction.as_ref();
-        let Some(TransactionState::TransactionFailed(failed)) =
-            status.map(|status| &status.state) else {
-            return false;
-        };
-        operation.put(failed.failing_operation);
-        error.put(&failed.error);
-        true
-    }
-
-    fn nxx_outcome_impact(outcome: &OutcomeObject, out: Out<*mut TextObject>) -> bool {
-        let json = outcome.outcome.inspection.as_deref().map(impact);
-        json.is_some_and(|json| out.put_boxed(TextObject(json)).is_ok())
-    }
-
-    fn nxx_outcome_admission(
-        outcome: &OutcomeObject,
-        operation: MaybeOut<u64>,
-        (transaction, transaction_len): MaybeOutBytes,
-        position: MaybeOut<u64>,
-        (basis, basis_len): MaybeOutBytes,
-    ) -> bool {
-        let Some(admission) = &outcome.outcome.admission else {
-            return false;
-        };
-        operation.put(admission.operation);
-        transaction.put(&admission.preview.transaction_id);
-        position.put(admission.preview.position);
-        basis.put(&admission.preview.planning_basis.bytes);
-        true
     }
 }
 

@@ -1,42 +1,112 @@
-//! JSON reports of archives and transactions.
+//! The JSON document of `nxx_outcome_details`.
 
-use nervix_engine::Outcome;
+use nervix_engine::{Outcome, StatementReport};
 use nervix_wire::types::{
-    BackupArchiveSummary, BackupCutKind, BackupResources, DomainStatus, ImpactCompleteness,
-    RestoreMode, RestoreReport, RestoreStepKind, RestoreStepOutcome, TransactionInspected,
+    BackupArchiveSummary, BackupCutKind, BackupResources, DomainInfo, DomainPace,
+    ImpactCompleteness, OutcomeOrigin, RestoreReport, RestoreStepKind, RestoreStepOutcome,
+    StateInspectionResult, TransactionInspected, TransactionState, TransactionStatus,
 };
 use serde_json::{json, Value};
 
-/// Renders the result of an upload, backup or restore. Returns `None` for other outcomes.
-pub(crate) fn report(outcome: &Outcome) -> Option<String> {
-    let report = if let Some(version) = outcome.uploaded {
-        json!({ "version": version })
-    } else if let Some(summary) = &outcome.backup {
-        backup(summary)
-    } else {
-        restore(outcome.restore.as_ref()?)
+use crate::outcome::state_parts;
+use crate::text::to_lowercase_words;
+
+pub(crate) fn details(outcome: &Outcome) -> Value {
+    let origin = outcome.origin.map(|origin| match origin {
+        OutcomeOrigin::Executed => 1,
+        OutcomeOrigin::Recovered => 2,
+    });
+    let preview = outcome.admission.as_ref().map(|admission| {
+        json!({
+            "transaction": admission.preview.transaction_id,
+            "position": admission.preview.position,
+            "digest": hex(&admission.preview.planning_basis.bytes),
+        })
+    });
+    let state = match &outcome.state {
+        Some(StateInspectionResult::StateInspectionPage(page)) => json!({
+            "parts": state_parts(page).count(),
+            "continuation": page.continuation.as_deref().unwrap_or_default(),
+        }),
+        _ => Value::Null,
     };
-    Some(report.to_string())
+    json!({
+        "origin": origin,
+        "already_existed": outcome.already_existed,
+        "statements": outcome.statements.iter().map(statement).collect::<Value>(),
+        "transaction": outcome.transaction.as_ref().map(transaction),
+        "preview": preview,
+        "impact": outcome.inspection.as_deref().map(impact),
+        "upload": outcome.uploaded.map(|version| json!({ "version": version })),
+        "backup": outcome.backup.as_ref().map(backup),
+        "restore": outcome.restore.as_ref().map(restore),
+        "domains": outcome.domains.iter().flatten().map(domain).collect::<Value>(),
+        "state": state,
+    })
 }
 
-/// Renders an inspected transaction's preview and planning errors.
-pub(crate) fn impact(inspection: &TransactionInspected) -> String {
+fn statement(report: &StatementReport) -> Value {
+    let diagnostics = report.diagnostics.iter().map(|diagnostic| {
+        let span = diagnostic.span.map(|span| [span.start, span.end]);
+        json!({ "message": diagnostic.message, "span": span })
+    });
+    json!({
+        "disposition": report.disposition as i32,
+        "already_existed": report.already_existed,
+        "message": report.message,
+        "diagnostics": diagnostics.collect::<Value>(),
+    })
+}
+
+fn transaction(status: &TransactionStatus) -> Value {
+    let (state, failure) = match &status.state {
+        TransactionState::TransactionOpen => (1, None),
+        TransactionState::TransactionCommitting => (2, None),
+        TransactionState::TransactionCommitted => (3, None),
+        TransactionState::TransactionFailed(failure) => (4, Some(failure)),
+        TransactionState::TransactionReverted => (5, None),
+        TransactionState::TransactionExpired => (6, None),
+    };
+    json!({
+        "id": status.transaction_id,
+        "domain": status.domain,
+        "state": state,
+        "accepted": status.accepted_operations,
+        "applied": status.applied_operations,
+        "failing_operation": failure.map(|failure| failure.failing_operation),
+        "error": failure.map(|failure| &failure.error),
+    })
+}
+
+fn impact(inspection: &TransactionInspected) -> Value {
     let report = &inspection.report;
     let diagnostics = match &report.completeness {
         ImpactCompleteness::ImpactComplete => &[],
         ImpactCompleteness::ImpactIncomplete(incomplete) => incomplete.diagnostics.as_slice(),
     };
-    let problems: Vec<_> = diagnostics
-        .iter()
-        .map(|diagnostic| &diagnostic.message)
-        .collect();
+    let problems = diagnostics.iter().map(|problem| problem.message.as_str());
     json!({
-        "transaction": inspection.transaction.transaction_id,
-        "position": report.position,
-        "basis": hex(&report.planning_basis.bytes),
-        "problems": problems,
+        "preview": {
+            "transaction": inspection.transaction.transaction_id,
+            "position": report.position,
+            "digest": hex(&report.planning_basis.bytes),
+        },
+        "problems": problems.collect::<Value>(),
     })
-    .to_string()
+}
+
+fn domain(info: &DomainInfo) -> Value {
+    let pace = match &info.pace {
+        DomainPace::UnpacedDomain => None,
+        DomainPace::PacedDomain(pace) => Some(pace),
+    };
+    json!({
+        "name": info.domain,
+        "status": to_lowercase_words(info.status),
+        "start_version": info.start_version,
+        "period": pace.map(|pace| pace.period_nanos),
+        "skew": pace.map(|pace| pace.skew_nanos),
+    })
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -66,8 +136,6 @@ fn backup(summary: &BackupArchiveSummary) -> Value {
         })
     });
     json!({
-        "total_bytes": summary.total_bytes,
-        "digest": hex(&summary.digest.bytes),
         "captured_at": summary.captured_at,
         "retained_until": summary.retained_until,
         "with_resources": summary.resources == BackupResources::Included,
@@ -86,12 +154,7 @@ fn restore(report: &RestoreReport) -> Value {
             "domain": domain.domain,
             "resource_versions": domain.resource_versions,
             "models": domain.models,
-            "status": match domain.status {
-                DomainStatus::Stopped => "STOPPED",
-                DomainStatus::Running => "RUNNING",
-                DomainStatus::Paused => "PAUSED",
-                DomainStatus::Stopping => "STOPPING",
-            },
+            "status": to_lowercase_words(domain.status),
             "start_version": domain.start_version,
         })
     });
@@ -113,7 +176,6 @@ fn restore(report: &RestoreReport) -> Value {
         })
     });
     json!({
-        "dry_run": report.mode == RestoreMode::DryRun,
         "total_bytes": report.total_bytes,
         "digest": hex(&report.digest.bytes),
         "captured_at": report.captured_at,

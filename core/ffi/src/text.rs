@@ -2,24 +2,23 @@
 
 use nervix_client::{Cancel, Session};
 use nervix_engine::Connection;
-use nervix_wire::types::{DomainEntity, DomainPace, NoticeLevel};
+use nervix_wire::types::{DomainEntity, NoticeLevel};
 use serde_json::{json, Value};
 
 use crate::arguments::{export, export_free, Name, Out, Text};
-use crate::outcome::OutcomeObject;
 
 /// A string owned by the host.
 #[derive(Debug)]
 pub(crate) struct TextObject(pub(crate) String);
 
 impl TextObject {
-    fn json(value: &Value) -> Self {
+    pub(crate) fn json(value: &Value) -> Self {
         Self(value.to_string())
     }
 }
 
 /// Formats a variant name as lower-case words, such as "cluster parameters".
-fn to_lowercase_words(value: impl std::fmt::Debug) -> String {
+pub(crate) fn to_lowercase_words(value: impl std::fmt::Debug) -> String {
     let mut words = String::new();
     for letter in format!("{value:?}").chars() {
         if letter.is_uppercase() && !words.is_empty() {
@@ -76,23 +75,6 @@ export! {
             "entities": entities.collect::<Vec<_>>(),
             "graph_json": snapshot.graph_json,
         })))
-    }
-
-    fn nxx_outcome_domains(outcome: &OutcomeObject, out: Out<*mut TextObject>) -> bool {
-        let Some(domains) = &outcome.outcome.domains else {
-            return false;
-        };
-        let domains = domains.iter().map(|info| {
-            let (period, skew) = match &info.pace {
-                DomainPace::UnpacedDomain => (None, None),
-                DomainPace::PacedDomain(pace) => (Some(pace.period_nanos), Some(pace.skew_nanos)),
-            };
-            json!({
-                "name": info.domain, "status": to_lowercase_words(info.status),
-                "start_version": info.start_version, "period": period, "skew": skew,
-            })
-        });
-        out.put_boxed(TextObject::json(&Value::Array(domains.collect()))).is_ok()
     }
 
     fn nxx_session_has_records(session: &Session) -> bool {

@@ -473,7 +473,7 @@ impl<'n> Harness<'n> {
             }
             1 => {
                 self.command("d", "CREATE IF NOT EXISTS SCHEMA key (name STRING)");
-                self.step("nxx_outcome_already_existed", &[]);
+                self.step("nxx_outcome_details", &[]);
                 self.command("d", "SHOW NONSENSE");
                 self.step("nx_outcome_diagnostic", &[]);
                 self.step("nx_error_execution_reference", &[]);
@@ -491,13 +491,10 @@ impl<'n> Harness<'n> {
                     self.step("nxx_execution_abandon_transaction", &[]);
                 }
                 self.command("d", "CREATE SCHEMA made (a U8)");
-                self.step("nxx_outcome_transaction", &[]);
-                self.step("nxx_outcome_admission", &[]);
+                self.step("nxx_outcome_details", &[]);
                 self.step("nxx_execution_position", &[]);
                 self.command("d", "CREATE SCHEMA other (a U8); CREATE SCHEMA row (a U8)");
-                let second = || ("index", Override::Number(1));
-                self.step("nxx_outcome_statement", &[second()]);
-                self.step("nxx_outcome_statement_diagnostic", &[second()]);
+                self.step("nxx_outcome_details", &[]);
                 self.command("d", "ATTACH DOMAIN CLOCK");
                 if u.arbitrary()? {
                     if u.arbitrary()? {
@@ -505,7 +502,7 @@ impl<'n> Harness<'n> {
                     }
                     self.command("d", "COMMIT");
                     self.step("nxx_execution_preview", &[]);
-                    self.step("nxx_outcome_transaction_failure", &[]);
+                    self.step("nxx_outcome_details", &[]);
                 }
             }
             // Outcomes of an invalid batch, a lost session and a rejected delivery.
@@ -548,7 +545,7 @@ impl<'n> Harness<'n> {
             7 => {
                 self.step("nxx_session_snapshot", &[("domain", Override::Text(b"d"))]);
                 self.command("d", "LIST DOMAINS");
-                self.step("nxx_outcome_domains", &[]);
+                self.step("nxx_outcome_details", &[]);
                 self.command("d", "CREATE SUBSCRIPTION u TO q");
                 self.command("d", "DROP RELAY q");
                 for _ in 0..2 {
@@ -828,9 +825,6 @@ fn count_call(function: &Function, complete: bool, succeeded: bool) {
 const NEVER: &[&str] = &[
     "nx_outcome_backup",
     "nx_outcome_restore",
-    "nxx_outcome_archive",
-    "nxx_outcome_impact",
-    "nxx_outcome_state",
     "nxx_outcome_state_part",
     "nxx_session_progress",
     "nxx_cancel_is_pending",
