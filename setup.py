@@ -128,6 +128,9 @@ class BuildExtension(build_ext):
         source.parent.mkdir(parents=True, exist_ok=True)
         build_ffi.make_builder().emit_c_code(str(source))
         ext.sources = [str(source)]
+        if self.compiler.compiler_type == "unix":
+            # Its functions only forward their arguments, and Python's flags would triple the time.
+            ext.extra_compile_args = ["-O1", "-g0"]
         super().build_extension(ext)
 
 
