@@ -30,7 +30,7 @@ pytest.register_assert_rewrite("tests.faults.cuts")
 
 ROOT = Path(__file__).resolve().parent.parent
 
-#: What ``--integration`` runs, together with the tests marked ``integration``. README's test
+#: ``--integration`` runs these paths, and the tests that are marked ``integration``. README's test
 #: command runs everything else, and does not import these files.
 INTEGRATION = (
     "tests/docs",
