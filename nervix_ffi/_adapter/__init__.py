@@ -8,16 +8,16 @@ routes each function of ``lib`` to one of four places:
 * the functions in ``routing.REPLACEMENTS``: the modules of this package;
 * the remaining extensions: UnsupportedError.
 
-Where the binding has a class for an extension, this package implements that class instead:
-``ledger.py`` and ``subscriptions.py``.
+Where the binding has a class or a function for an extension, this package implements that
+instead: ``connect.py``, ``ledger.py`` and ``subscriptions.py``.
 
 A function that does not run in the selected library raises its error instead of returning it, so
 no pointer ever reaches a library that did not create it.
 """
 
 # Importing a module registers its replacements.
-from nervix_ffi._adapter import batches, calls, clocks, connect, details, routing, sessions
+from nervix_ffi._adapter import batches, calls, clocks, details, routing, sessions
 
-__all__ = ["batches", "calls", "clocks", "connect", "details", "sessions"]
+__all__ = ["batches", "calls", "clocks", "details", "sessions"]
 
 routing.install()

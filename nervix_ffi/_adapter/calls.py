@@ -16,22 +16,24 @@ from types import BuiltinFunctionType
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
-from nervix_ffi._adapter.routing import replacement, unguarded
+from nervix_ffi._adapter.routing import REPLACEMENTS, replacement, unguarded
 from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.call import Call
-from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import official
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import NULL, check, read_error, unsupported_error
+from nervix_ffi._native.marshal import NULL, check, unsupported_error
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi._util.platform import register_at_fork
-from nervix_ffi.enums import ErrorKind
-from nervix_ffi.errors import CancelledError, DeadlineError
+from nervix_ffi.errors import CancelledError, ConnectError, DeadlineError, TransportError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
+
+#: A function of the library.
+_Function = Callable[..., "CData"]
 
 #: The official library refuses a longer deadline.
 MAX_DEADLINE_S = 86_400
@@ -40,7 +42,7 @@ MAX_DEADLINE_S = 86_400
 MIN_OUTAGE_S = 1.0
 
 #: The time for the library to send a close whose token has already ended.
-START_CLOSING_MS = 50
+START_CLOSING_S = 0.05
 
 
 @dataclass(eq=False)
@@ -157,15 +159,15 @@ class _BlockingCall(Call):
         if worker is None:
             self._invoke()
             return
+        watched = self._deadline if is_long else NO_DEADLINE
         has_expired = False
         try:
             worker.put(self)
             while not self._is_done:
-                if is_long and not has_expired and self._deadline.remaining() == 0:
+                if not has_expired and watched.remaining() == 0:
                     has_expired = True
                     nx_cancel_trigger(self.token)
-                is_timed = is_long and not has_expired
-                self.waker.sleep(self._deadline.remaining() if is_timed else math.inf)
+                self.waker.sleep(math.inf if has_expired else watched.remaining())
         except BaseException:
             # Let the call return first, so that the caller can keep a result that just arrived.
             if self.waker.pid == os.getpid() and not self._claim.acquire(blocking=False):
@@ -214,7 +216,7 @@ def _take_worker() -> SimpleQueue[_BlockingCall] | None:
 
 def wait(
     handle: Handle | None,
-    function: Callable[..., CData],
+    function: _Function,
     deadline: Deadline,
     *arguments: object,
     between: Callable[[], object] | None = None,
@@ -229,18 +231,17 @@ def wait(
         call.end()
 
 
-def read_through_outages(read: Callable[..., CData], *arguments: object) -> CData:
+def read_through_outages(read: _Function, *arguments: object) -> None:
     """Keep waiting when the official library gives up after its retry timeout."""
     while True:
         started = time.monotonic()
-        error = read(*arguments)
-        if (
-            error == NULL
-            or official.nx_error_kind_of(error) not in (ErrorKind.CONNECT, ErrorKind.TRANSPORT)
-            or time.monotonic() - started < MIN_OUTAGE_S
-        ):
-            return error
-        logger.warning("still reconnecting: %s", read_error(adopt(error, official.nx_error_free)))
+        try:
+            return check(read(*arguments))
+        except (ConnectError, TransportError) as error:
+            if time.monotonic() - started < MIN_OUTAGE_S:
+                raise
+            # A record with the exception would keep the session alive through its traceback.
+            logger.warning("still reconnecting: %s", str(error))
 
 
 #: The items that interrupted reads returned, by their session or consumer. The library cannot take
@@ -253,46 +254,26 @@ def keep_unread(source: CData, item: CData) -> None:
     unread.setdefault(source, deque()).appendleft(item)
 
 
-def read_item(
-    read: Callable[..., CData],
-    retain: Callable[[CData], CData],
-    source: CData,
-    token: CData,
-    out: CData,
-) -> CData:
+def read_item(read: _Function, retain: _Function, source: CData, token: CData, out: CData) -> None:
     """Wait for an event of a session or a delivery of a consumer."""
     if (item := take_first(unread.get(source, deque()))) is None:
-        return read_through_outages(read, source, token, out)
-    out[0] = retain(item)
-    return NULL
+        read_through_outages(read, source, token, out)
+    else:
+        out[0] = retain(item)
 
 
-@replacement
-def nx_consumer_next(*arguments: CData) -> CData:
-    return read_item(official.nx_consumer_next, official.nx_delivery_retain, *arguments)
-
-
-@replacement
-def nxx_consumer_unread(consumer: CData, delivery: CData) -> None:
-    keep_unread(consumer, delivery)
-
-
-def _close(close: Callable[..., CData], endpoint: CData, token: CData) -> CData:
+def _close(close: _Function, endpoint: CData, token: CData) -> None:
     """Start closing even if the token has already expired, as the bundled library does."""
-    error = close(endpoint, token)
-    ended_by_token = (ErrorKind.CANCELLED, ErrorKind.DEADLINE)
-    if error != NULL and official.nx_error_kind_of(error) in ended_by_token:
-        fresh = Owner("nx_cancel", official.nx_cancel_free)
-        check(official.nx_cancel_with_deadline(START_CLOSING_MS, fresh.address))
-        official.nx_error_free(close(endpoint, fresh.pointer))
-    return error
+    try:
+        check(close(endpoint, token))
+    except (CancelledError, DeadlineError):
+        official.nx_error_free(close(endpoint, new_token(Deadline(START_CLOSING_S, None))))
+        raise
 
 
-@replacement
-def nx_producer_close(producer: CData, token: CData) -> CData:
-    return _close(official.nx_producer_close, producer, token)
-
-
-@replacement
-def nx_consumer_close(consumer: CData, token: CData) -> CData:
-    return _close(official.nx_consumer_close, consumer, token)
+REPLACEMENTS.update(
+    nx_consumer_next=partial(read_item, official.nx_consumer_next, official.nx_delivery_retain),
+    nxx_consumer_unread=keep_unread,
+    nx_consumer_close=partial(_close, official.nx_consumer_close),
+    nx_producer_close=partial(_close, official.nx_producer_close),
+)

@@ -101,15 +101,17 @@ class ClockEvents:
                 start_reader("nervix-clocks", self._follow, token)
                 self._is_reading = True
 
-    def next(self, reader: Reader | None, token: CData) -> CData | None:
-        """Take the next event of a Clock, or else of any other domain. None ends a Clock."""
+    def next(self, reader: Reader | None, token: CData, out: CData) -> None:
+        """Take the next event of a Clock, or else of any other domain. NULL ends a Clock."""
         with Sleeper(token, self.waiters) as sleeper:
             while True:
                 check_token(token)
                 with self.lock:
                     self.finish_detaching()
-                    if (event := self._take(reader)) is not None or (reader and reader.ended):
-                        return event
+                    if (event := self._take(reader)) is not None:
+                        out[0] = official.nx_clock_event_retain(event)
+                    if event is not None or (reader and reader.ended):
+                        return
                     reads_itself = not (reader or self._is_reading or self._error)
                     if reads_itself:
                         self._is_reading = True
@@ -181,7 +183,7 @@ class ClockEvents:
     def _receive(self, token: CData) -> None:
         out = Owner("nx_clock_event", official.nx_clock_event_release)
         read = official.nx_session_next_clock_event
-        check(read_through_outages(read, self._session, token, out.address))
+        read_through_outages(read, self._session, token, out.address)
         with self.lock:
             self._store(out.pointer)
         self.waiters.wake()

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import math
 import time
-from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.calls import Sleeper, check_token
 from nervix_ffi._adapter.clock_events import Reader
 from nervix_ffi._adapter.routing import replacement
-from nervix_ffi._adapter.sessions import prepare, session_state
+from nervix_ffi._adapter.sessions import session_state
 from nervix_ffi._native.library import ffi, official
-from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
+from nervix_ffi._native.marshal import call_with_outputs, check, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._results.clock_events import PACING
 from nervix_ffi.enums import ClockState
@@ -30,7 +29,7 @@ _clock_keys = count(1)
 @replacement
 def nxx_session_clock(
     session: CData, domain: bytes, _length: int, token: CData, out: CData
-) -> CData:
+) -> None:
     state = session_state(session)
     state.clean_up(token)
     clocks = state.clocks
@@ -38,7 +37,7 @@ def nxx_session_clock(
     _check_no_reader(clocks.reader)
     if clocks.read(domain) is None:
         outcome = Owner("nx_outcome", official.nx_outcome_free)
-        state.execute(prepare(state, "ATTACH DOMAIN CLOCK;", domain), token, outcome.address)
+        state.execute(state.prepare("ATTACH DOMAIN CLOCK;", domain), token, outcome.address)
         if clocks.read(domain) is None:  # A refusal as already attached is a success.
             (message,) = call_with_outputs(official.nx_outcome_message, outcome.pointer, out="text")
             raise RejectedError(f"the clock of {domain.decode()} was not attached: {message}")
@@ -49,7 +48,6 @@ def nxx_session_clock(
         clocks.reader = Reader(domain)
         _clock_readers[key] = ffi.cast("nx_session *", address_of(session)), clocks.reader
         out[0] = ffi.cast("nxx_clock *", key)
-    return NULL
 
 
 def _check_no_reader(reader: Reader | None) -> None:
@@ -57,25 +55,17 @@ def _check_no_reader(reader: Reader | None) -> None:
         raise unsupported_error("a second Clock, before the session's first one is closed,")
 
 
-def _next_event(session: CData, reader: Reader | None, token: CData, out: CData) -> CData:
-    event = session_state(session).clocks.next(reader, token)
-    if event is not None:
-        out[0] = official.nx_clock_event_retain(event)
-    return NULL
-
-
 @replacement
-def nxx_clock_read(clock: CData, out: CData) -> CData:
+def nxx_clock_read(clock: CData, out: CData) -> None:
     session, reader = _clock_readers[address_of(clock)]
     if not reader.ended:
         check(official.nx_session_domain_clock(session, reader.domain, len(reader.domain), out))
-    return NULL
 
 
 @replacement
-def nxx_clock_next(clock: CData, token: CData, out: CData) -> CData:
+def nxx_clock_next(clock: CData, token: CData, out: CData) -> None:
     session, reader = _clock_readers[address_of(clock)]
-    return _next_event(session, reader, token, out)
+    session_state(session).clocks.next(reader, token, out)
 
 
 @replacement
@@ -85,8 +75,8 @@ def nxx_clock_free(clock: CData) -> None:
 
 
 @replacement
-def nx_session_next_clock_event(session: CData, token: CData, out: CData) -> CData:
-    return _next_event(session, None, token, out)
+def nx_session_next_clock_event(session: CData, token: CData, out: CData) -> None:
+    session_state(session).clocks.next(None, token, out)
 
 
 def _clock_identity(clock: CData | None) -> object:
@@ -102,13 +92,11 @@ def _clock_identity(clock: CData | None) -> object:
 @replacement
 def nxx_session_sleep_until(
     session: CData, planned: CData, target: int, token: CData, reached: CData
-) -> CData:
+) -> None:
     clocks = session_state(session).clocks
     identity = _clock_identity(planned)
     (domain,) = call_with_outputs(official.nx_domain_clock_domain, planned, out="bytes")
-    duration_until = partial(
-        call_with_outputs, official.nx_domain_clock_wall_duration_until, planned
-    )
+    duration_until = official.nx_domain_clock_wall_duration_until
     with Sleeper(token, clocks.waiters) as sleeper:
         interruptions = clocks.interruptions[domain]
         while (
@@ -118,11 +106,11 @@ def nxx_session_sleep_until(
             check_token(token)
             seconds = math.inf
             if domain not in clocks.interrupted:
-                (remaining_ns,) = duration_until(time.time_ns(), target, out="uint64_t")
-                if remaining_ns == 0:
+                now = time.time_ns()
+                (left_ns,) = call_with_outputs(duration_until, planned, now, target, out="uint64_t")
+                if left_ns == 0:
                     reached[0] = True
                     break
-                seconds = remaining_ns / 1e9
+                seconds = left_ns / 1e9
             clocks.start()
             clocks.sleep(sleeper, seconds)
-    return NULL

@@ -11,13 +11,15 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import astuple, dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.batches import read_grant, to_stream
-from nervix_ffi._adapter.calls import check_token
+from nervix_ffi._adapter.calls import check_token, new_token
 from nervix_ffi._native.atomic import call_atomically
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.library import ffi, official
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
@@ -27,7 +29,6 @@ from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, least_c
 from nervix_ffi._util.enum import E, enum_or_int
 from nervix_ffi.enums import (
     BatchDefect,
-    ErrorKind,
     ProcessingFailure,
     SubmissionRefusal,
     SubmissionResult,
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 #: The library can wait for only one batch. This is how long a later one can go unnoticed.
-POLL_INTERVAL_MS = 5
+POLL_INTERVAL_S = 0.005
 
 #: These four are as in the bundled library.
 MAX_LISTED = 100
@@ -212,18 +213,13 @@ class EmulatedLedger(Ledger):
             if credit is not None:
                 credit.rejoined = True
         if credit is None:
-            time.sleep(POLL_INTERVAL_MS / 1000)
+            time.sleep(POLL_INTERVAL_S)
             return
         try:
-            token = Owner("nx_cancel", official.nx_cancel_free)
-            check(official.nx_cancel_with_deadline(POLL_INTERVAL_MS, token.address))
-            error = official.nx_producer_rejoin(
-                credit.producer, credit.native_identity, token.pointer, credit.taken.address
-            )
-            if error != NULL and official.nx_error_kind_of(error) == ErrorKind.DEADLINE:
-                official.nx_error_free(error)
-            else:
-                check(error)
+            token = new_token(Deadline(POLL_INTERVAL_S, None))
+            batch = credit.producer, credit.native_identity
+            with suppress(DeadlineError):
+                check(official.nx_producer_rejoin(*batch, token, credit.taken.address))
         finally:
             credit.rejoined = False
 

@@ -7,15 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from nervix_ffi._native.library import (
-    FUNCTIONS,
-    bundled,
-    compiled,
-    ffi,
-    lib,
-    official,
-    unsupported,
-)
+from nervix_ffi._native.library import FUNCTIONS, bundled, compiled, ffi, lib, official, unsupported
 from nervix_ffi._native.marshal import NULL, read_error, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of, adopt
 from nervix_ffi.errors import ClosedError, Error
@@ -89,7 +81,7 @@ vars(official).update(
 
 
 def replacement(function: F) -> F:
-    """Use a function in place of the C function with the same name and arguments."""
+    """Use a function in place of the C function with the same name. None stands for no error."""
     REPLACEMENTS[function.__name__] = function
     return function
 
@@ -103,13 +95,15 @@ def _call_bundled(function: Callable[..., CData], *arguments: object) -> CData:
 
 def _call_replacement(function: Callable[..., object], *arguments: object) -> object:
     try:
-        return function(*arguments)
+        result = function(*arguments)
     except Error as error:
         del arguments  # A traceback must not keep a closed session connected.
         raise error.with_traceback(None)  # noqa: B904 - the same exception
+    return NULL if result is None else result
 
 
-def _refuse(name: str, *arguments: object) -> NoReturn:
+def refuse(name: str, *arguments: object) -> NoReturn:
+    """Raise for an extension that is not emulated."""
     del arguments
     raise unsupported_error(f"this call ({name})")
 
@@ -133,6 +127,6 @@ def install() -> None:
             function = getattr(official, name)
         # Callers would pass the result of nx_batch_schema to the other library.
         elif _needs_session(signature) or name == "nx_batch_schema":
-            function = partial(_refuse, name)
+            function = partial(refuse, name)
             unsupported.add(name)
         setattr(lib, name, function)

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from nervix_ffi._adapter.calls import (
     Sleeper,
@@ -96,6 +97,18 @@ class SessionState:
             self._lock.release()
             self._lock_waiters.wake()
 
+    def prepare(self, query: str, domain: bytes | None) -> Execution:
+        """Prepare a command. A domain must be the selected one, and no USE may run meanwhile."""
+        use_count = self.use_count
+        execution = Execution(self.pointer, query, self.domain)
+        is_stable = use_count % 2 == 0 and use_count == self.use_count
+        if domain is None or (is_stable and domain == execution.command.domain):
+            return execution
+        raise UnsupportedError(
+            f"{library().path} runs commands, attaches clocks and looks up fields only in the "
+            "selected domain; call use() first, or open the producer or consumer with fields="
+        )
+
     def execute(self, execution: Execution, token: CData, out: CData | None = None) -> bool:
         """Run a command, record what it changes, and return whether it completed."""
         self.clocks.finish_detaching()
@@ -171,6 +184,13 @@ class SessionState:
             while not feed.has_stopped:
                 sleeper.sleep()
 
+    def read_event(self, token: CData, out: CData) -> str:
+        """Wait for the next event of any subscription, and return the subscription's name."""
+        read = official.nx_session_next_event
+        read_item(read, official.nx_event_retain, self.pointer, token, out)
+        name, _ = call_with_outputs(official.nx_event_subscription, out[0], out="text uint64_t")
+        return str(name)
+
     def clean_up(self, token: CData) -> CData:
         """End the transaction, subscriptions and clocks that were abandoned."""
         if self.transaction.abandoned or self.unwanted:
@@ -211,7 +231,7 @@ REPLACEMENTS["nx_session_free"] = _sessions.pop
 REPLACEMENTS["nx_execution_free"] = _executions.pop
 
 #: The domain and the transaction of each nxx_prepare_options. No other option can be set.
-_options: dict[CData, dict[str, bytes]] = {}
+_options: WeakKeyDictionary[CData, dict[str, bytes]] = WeakKeyDictionary()
 
 
 def adopt_session(session: CData, domain: bytes) -> None:
@@ -249,52 +269,32 @@ def nxx_session_domain(session: CData, buffer: CData, capacity: int) -> int:
     return len(domain)
 
 
-def _set_option(name: str, options: CData, value: bytes, _length: int) -> CData:
-    _options.setdefault(ffi.cast("nxx_prepare_options *", options), {})[name] = value
-    return NULL
+def _set_option(name: str, options: CData, value: bytes, _length: int) -> None:
+    _options.setdefault(options, {})[name] = value
 
 
 REPLACEMENTS["nxx_prepare_options_domain"] = partial(_set_option, "domain")
 REPLACEMENTS["nxx_prepare_options_transaction"] = partial(_set_option, "transaction")
-
-
-@replacement
-def nxx_prepare_options_free(options: CData) -> None:
-    _options.pop(options, None)
-    compiled.nxx_prepare_options_free(options)
+REPLACEMENTS["nxx_prepare_options_free"] = compiled.nxx_prepare_options_free
 
 
 @replacement
 def nxx_session_prepare(
     session: CData, query: bytes, _length: int, options: CData, _token: CData, out: CData
-) -> CData:
+) -> None:
     state = session_state(session)
     if state.transaction.abandoned:  # The library would give the command a position in it.
         wait(None, state.clean_up, Deadline(CLEAN_UP_TIMEOUT_S, None), TOKEN)
     chosen = _options.get(options, {})
-    execution = prepare(state, query.decode(), chosen.get("domain"))
+    execution = state.prepare(query.decode(), chosen.get("domain"))
     execution.transaction = chosen.get("transaction")
     key = ffi.cast("nx_execution *", execution.pointer)
     _executions[key] = execution
     out[0] = key
-    return NULL
-
-
-def prepare(state: SessionState, query: str, domain: bytes | None) -> Execution:
-    """Prepare a command. A domain must be the selected one, and no USE may run meanwhile."""
-    use_count = state.use_count
-    execution = Execution(state.pointer, query, state.domain)
-    is_stable = use_count % 2 == 0 and use_count == state.use_count
-    if domain is None or (is_stable and domain == execution.command.domain):
-        return execution
-    raise UnsupportedError(
-        f"{library().path} runs commands, attaches clocks and looks up fields only in the selected "
-        "domain; call use() first, or open the producer or consumer with fields="
-    )
 
 
 @replacement
-def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData) -> CData:
+def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData) -> None:
     state = session_state(session)
     execution = _executions[pointer]
     if "BEGIN" in execution.boundaries and execution.command.domain != state.domain:
@@ -306,7 +306,6 @@ def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData)
     state.execute(execution, token, out)
     if state.unwanted and not state.transaction.begin:
         state.clean_up_later()
-    return NULL
 
 
 @replacement
@@ -349,29 +348,17 @@ def nxx_execution_close_source(pointer: CData) -> None:
 
 
 @replacement
-def nx_session_next_event(session: CData, token: CData, out: CData) -> CData:
+def nx_session_next_event(session: CData, token: CData, out: CData) -> None:
     state = session_state(session)
     try:
         state.event_readers.add(token)
         state.wait_for_feed(token, "next_event()")
         state.clean_up(token)
-        check(read_event(state, token, out))
+        name = state.read_event(token, out)
     finally:
         state.event_readers.discard(token)
     if official.nx_event_kind_of(out[0]) == EventKind.ENDED:
-        state.subscriptions.pop(subscription_of(out[0]), None)
-    return NULL
-
-
-def read_event(state: SessionState, token: CData, out: CData) -> CData:
-    """Wait for the next event of any subscription."""
-    read = official.nx_session_next_event
-    return read_item(read, official.nx_event_retain, state.pointer, token, out)
-
-
-def subscription_of(event: CData) -> str:
-    """Return the name of an event's subscription."""
-    return str(call_with_outputs(official.nx_event_subscription, event, out="text uint64_t")[0])
+        state.subscriptions.pop(name, None)
 
 
 @replacement

@@ -19,17 +19,14 @@ from nervix_ffi._adapter.sessions import (
     Feed,
     SessionState,
     is_open,
-    prepare,
-    read_event,
     session_state,
     sharing_error,
-    subscription_of,
     trigger_at_close,
 )
 from nervix_ffi._native.deadline import NO_DEADLINE
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, official
-from nervix_ffi._native.marshal import NULL, call_with_outputs, check
+from nervix_ffi._native.marshal import NULL, call_with_outputs
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results import events
 from nervix_ffi._results.cursor import Cursor
@@ -104,7 +101,7 @@ class EmulatedCursor(Cursor):
             is_taken = state.feed is not None and not state.feed.has_stopped
             if is_taken or state.event_readers or len(state.subscriptions) > 1:
                 raise sharing_error("other subscriptions and next_event()")
-            create = prepare(state, command.query, command.domain)  # For after an overflow.
+            create = state.prepare(command.query, command.domain)  # For after an overflow.
             trigger_at_close(session, "feed", self._feed.token)
             start_reader("nervix-events", _follow, state, create, self._feed, self._queue)
             state.feed = self._feed
@@ -149,17 +146,14 @@ class EmulatedCursor(Cursor):
 
     def wait(self, session: CData, position: int, token: CData, arrived: CData) -> CData:
         check_process(session)
+        queue = self._queue
         with Sleeper(token, self._feed.waiters) as sleeper:
-            while not self._is_closed:
-                has_stopped = self._feed.has_stopped
-                if position < self._queue.last.end:
-                    arrived[0] = True
-                elif not has_stopped:
-                    sleeper.sleep()
-                    continue
-                elif self._queue.error is not None:
-                    raise self._queue.error
-                break
+            while not (self._is_closed or self._feed.has_stopped or position < queue.last.end):
+                sleeper.sleep()
+        if not self._is_closed:
+            arrived[0] = position < queue.last.end
+            if not arrived[0] and queue.error is not None:
+                raise queue.error
         return NULL
 
     def close(self) -> None:
@@ -222,23 +216,14 @@ class _LaterRows(events.Rows):
 
 
 def _follow(state: SessionState, create: Execution, feed: Feed, queue: _Queue) -> None:
-    kind = None
-    refusals = 0
     try:
-        while kind != EventKind.ENDED and feed.is_open and is_open(state.pointer):
-            if kind == EventKind.CONSUMER_OVERFLOW:
-                is_reopened = _resubscribe(state, create, feed.token)
-                refusals += is_reopened is False
-                if is_reopened:
-                    kind = None
-                    refusals = 0
-                    continue
-                if refusals == MAX_REFUSALS:
-                    raise SubscriptionEndedError("the subscription overflowed, and cannot reopen")
-            elif queue.last.total_bytes - queue.first.total_bytes <= MAX_UNREAD_BYTES:
-                kind = _receive(state, feed, queue)
-                continue
-            time.sleep(POLL_INTERVAL_S)
+        while feed.is_open and is_open(state.pointer):
+            if queue.last.total_bytes - queue.first.total_bytes > MAX_UNREAD_BYTES:
+                time.sleep(POLL_INTERVAL_S)
+            elif (kind := _receive(state, feed, queue)) == EventKind.CONSUMER_OVERFLOW:
+                _resubscribe(state, create, feed)
+            elif kind == EventKind.ENDED:
+                break
     except Error as error:
         if feed.is_open:
             queue.error = error.with_traceback(None)  # The traceback would keep the session alive.
@@ -252,10 +237,9 @@ def _follow(state: SessionState, create: Execution, feed: Feed, queue: _Queue) -
 def _receive(state: SessionState, feed: Feed, queue: _Queue) -> int | None:
     """Queue the next event, and return its kind."""
     out = Owner("nx_event", official.nx_event_release)
-    check(read_event(state, feed.token, out.address))
-    event = out.pointer
-    if subscription_of(event) != feed.name:
+    if state.read_event(feed.token, out.address) != feed.name:
         return None
+    event = out.pointer
     kind: int = official.nx_event_kind_of(event)
     count = 1
     size = 0
@@ -269,10 +253,16 @@ def _receive(state: SessionState, feed: Feed, queue: _Queue) -> int | None:
     return kind
 
 
-def _resubscribe(state: SessionState, create: Execution, token: CData) -> bool | None:
-    """Restart the delivery that an overflow has ended. Return None if it is too early."""
-    with suppress(ConnectError, TransportError, UncertainError):
-        if not state.transaction.is_open(token):  # It would refuse both statements (L-3).
-            Execution(state.pointer, f"DELETE SUBSCRIPTION {create.name};").run(token)
-            return create.run(token)
-    return None
+def _resubscribe(state: SessionState, create: Execution, feed: Feed) -> None:
+    """Restart the delivery that an overflow has ended."""
+    refusals = 0
+    while feed.is_open and is_open(state.pointer):
+        with suppress(ConnectError, TransportError, UncertainError):
+            if not state.transaction.is_open(feed.token):  # It would refuse both statements (L-3).
+                Execution(state.pointer, f"DELETE SUBSCRIPTION {create.name};").run(feed.token)
+                if create.run(feed.token):
+                    return
+                refusals += 1
+        if refusals == MAX_REFUSALS:
+            raise SubscriptionEndedError("the subscription overflowed, and cannot reopen")
+        time.sleep(POLL_INTERVAL_S)

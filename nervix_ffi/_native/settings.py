@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.lexer import fold_name
@@ -70,7 +71,7 @@ class Settings:
                 ", ".join(exposed),
             )
 
-    def arguments(self) -> tuple[object, ...]:
+    def arguments(self) -> tuple[Any, ...]:
         """Return the leading arguments of nx_session_connect."""
         address = encode(self.servers[0], "server")
         return (
@@ -80,24 +81,35 @@ class Settings:
             *optional(self.password, "the password"),
         )
 
-    def options(self) -> CData | None:
-        """Return the native options, or None if all of them have their defaults."""
-        if len(self.servers) == 1 and self.ca_file is None and not self.timeouts:
-            return None
-        options = adopt(lib.nxx_connect_options_new(), lib.nxx_connect_options_free)
-        for server in self.servers[1:]:
-            address = encode(server, "each server")
-            check(lib.nxx_connect_options_add_seed(options, address, len(address)))
-        if self.ca_file is not None:
-            path = os.fsencode(self.ca_file)
-            check(lib.nxx_connect_options_ca_file(options, path, len(path)))
+    def has_options(self) -> bool:
+        """Return whether connecting needs more than ``arguments``."""
+        return len(self.servers) > 1 or self.ca_file is not None or bool(self.timeouts)
+
+    def timeouts_ms(self) -> Iterator[tuple[str, int]]:
+        """Check the timeouts, and yield each name with its milliseconds."""
         for name, seconds in self.timeouts.items():
             if not isinstance(seconds, (int, float)):
                 raise TypeError(f"{name} must be a number of seconds, not {type(seconds).__name__}")
             if not 0.001 <= seconds < 1e9:
                 raise InvalidArgumentError(f"{name} must be 0.001 to 1e9 seconds, not {seconds}")
-            check(getattr(lib, f"nxx_connect_options_{name}")(options, round(seconds * 1000)))
-        return options
+            yield name, round(seconds * 1000)
+
+
+def bind_connect(settings: Settings) -> Callable[..., CData]:
+    """Return the call that connects. It takes a token and the address for the session."""
+    if not settings.has_options():
+        return partial(lib.nx_session_connect, *settings.arguments())
+    options = adopt(lib.nxx_connect_options_new(), lib.nxx_connect_options_free)
+    for server in settings.servers[1:]:
+        address = encode(server, "each server")
+        check(lib.nxx_connect_options_add_seed(options, address, len(address)))
+    if settings.ca_file is not None:
+        path = os.fsencode(settings.ca_file)
+        check(lib.nxx_connect_options_ca_file(options, path, len(path)))
+    for name, milliseconds in settings.timeouts_ms():
+        check(getattr(lib, f"nxx_connect_options_{name}")(options, milliseconds))
+    arguments: tuple[Any, ...] = (*settings.arguments(), options)
+    return partial(lib.nxx_session_connect, *arguments)
 
 
 def _has_tls(address: str) -> bool:

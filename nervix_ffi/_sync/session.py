@@ -21,11 +21,11 @@ from nervix_ffi._native.atomic import take_all, take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
-from nervix_ffi._native.library import ffi, has_extension, lib
+from nervix_ffi._native.library import ffi, has_extension, lib, library
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._native.settings import Settings, prepare_options, read_settings
+from nervix_ffi._native.settings import Settings, bind_connect, prepare_options, read_settings
 from nervix_ffi._native.wait import follow_log, pause, wait
 from nervix_ffi._plan.sync import Plan, run_statements
 from nervix_ffi._plexus.statements import (
@@ -70,6 +70,9 @@ if TYPE_CHECKING:
     import pyarrow
 
     from nervix_ffi._ffi import CData
+
+if not library().bundled and not TYPE_CHECKING:
+    from nervix_ffi._adapter.connect import bind_connect
 
 #: How often a paged read starts over because its source changed.
 MAX_RESTARTS = 10
@@ -161,13 +164,9 @@ def connect(
 
 
 def _connect(settings: Settings, deadline: Deadline) -> Session:
-    options = settings.options()
     out = Owner("nx_session", lib.nx_session_free)
-    function, extra = (
-        (lib.nx_session_connect, []) if options is None else (lib.nxx_session_connect, [options])
-    )
     try:
-        wait(None, function, deadline, *settings.arguments(), *extra, TOKEN, out.address)
+        wait(None, bind_connect(settings), deadline, TOKEN, out.address)
         return Session(out.pointer, settings)
     finally:
         del out  # Frees a session that opened just as the call was interrupted.
