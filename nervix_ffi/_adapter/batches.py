@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._data.schema import batch_schema, read_schema
-from nervix_ffi._native.library import bundled, official
+from nervix_ffi._native.library import CData, bundled, official
 from nervix_ffi._native.marshal import call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.submission import Grant
 from nervix_ffi.errors import InvalidArgumentError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 _bundled_schema = lru_cache(maxsize=64)(batch_schema)
 

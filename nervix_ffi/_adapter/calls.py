@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from functools import partial
 from queue import SimpleQueue
 from types import BuiltinFunctionType
-from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from nervix_ffi._adapter.routing import REPLACEMENTS, replacement, unguarded
@@ -21,16 +20,13 @@ from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.call import Call
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import Handle
-from nervix_ffi._native.library import official
+from nervix_ffi._native.library import CData, official
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check, unsupported_error
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.errors import CancelledError, ConnectError, DeadlineError, TransportError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: A function of the library.
 _Function = Callable[..., "CData"]

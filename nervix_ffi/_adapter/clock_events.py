@@ -7,18 +7,14 @@ import threading
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.calls import Sleeper, check_token, read_through_outages, start_reader
-from nervix_ffi._native.library import official
+from nervix_ffi._native.library import CData, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi.enums import ClockEventKind
 from nervix_ffi.errors import Error
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: How often to check whether an interrupted DETACH has taken effect, which no event reports.
 DETACH_POLL_S = 0.05

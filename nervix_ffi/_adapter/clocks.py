@@ -5,21 +5,17 @@ from __future__ import annotations
 import math
 import time
 from itertools import count
-from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.calls import Sleeper, check_token
 from nervix_ffi._adapter.clock_events import Reader
 from nervix_ffi._adapter.routing import replacement
 from nervix_ffi._adapter.sessions import session_state
-from nervix_ffi._native.library import ffi, official
+from nervix_ffi._native.library import CData, ffi, official
 from nervix_ffi._native.marshal import call_with_outputs, check, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._results.clock_events import PACING
 from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import RejectedError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: The session (not owned) and the state of each nxx_clock, which is only a key here.
 _clock_readers: dict[int, tuple[CData, Reader]] = {}

@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.routing import refuse
 from nervix_ffi._adapter.sessions import adopt_session
-from nervix_ffi._native.library import library, official
+from nervix_ffi._native.library import CData, library, official
 from nervix_ffi._native.marshal import NULL, check, encode, unsupported_error
 from nervix_ffi._native.owner import adopt
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
     from nervix_ffi._native.settings import Settings
 
 #: Values of the official nx_timeout_kind and nx_tls_requirement.

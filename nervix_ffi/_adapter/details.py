@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.routing import REPLACEMENTS, replacement
-from nervix_ffi._native.library import official
+from nervix_ffi._native.library import CData, official
 from nervix_ffi._native.marshal import check
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 @replacement

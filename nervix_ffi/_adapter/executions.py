@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from nervix_ffi._adapter.calls import check_token
 from nervix_ffi._native.lexer import fold_name, tokenize
-from nervix_ffi._native.library import ffi, official
+from nervix_ffi._native.library import CData, ffi, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._plexus.statements import BOUNDARIES, split
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentError, UncertainError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 class Command(NamedTuple):

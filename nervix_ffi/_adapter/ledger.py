@@ -14,13 +14,12 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import astuple, dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.batches import read_grant, to_stream
 from nervix_ffi._adapter.calls import check_token, new_token
 from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._native.library import ffi, official
+from nervix_ffi._native.library import CData, ffi, official
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
 from nervix_ffi._native.owner import Owner
@@ -35,9 +34,6 @@ from nervix_ffi.enums import (
     SubmissionUncertainty,
 )
 from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: The library can wait for only one batch. This is how long a later one can go unnoticed.
 POLL_INTERVAL_S = 0.005

@@ -5,15 +5,21 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
-from nervix_ffi._native.library import FUNCTIONS, bundled, compiled, ffi, lib, official, unsupported
+from nervix_ffi._native.library import (
+    FUNCTIONS,
+    CData,
+    bundled,
+    compiled,
+    ffi,
+    lib,
+    official,
+    unsupported,
+)
 from nervix_ffi._native.marshal import NULL, read_error, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of, adopt
 from nervix_ffi.errors import ClosedError, Error
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 F = TypeVar("F", bound=Callable[..., object])
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from nervix_ffi._adapter.calls import (
@@ -26,15 +25,12 @@ from nervix_ffi._adapter.executions import Command, Execution, Transaction
 from nervix_ffi._adapter.routing import REPLACEMENTS, check_process, is_inherited, replacement
 from nervix_ffi._native.deadline import MIN_WAIT_S, NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import TOKEN
-from nervix_ffi._native.library import compiled, ffi, library, official
+from nervix_ffi._native.library import CData, compiled, ffi, library, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
 from nervix_ffi._native.owner import Owner, adopt
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi.enums import EventKind, TransactionBinding
 from nervix_ffi.errors import Error, UncertainError, UnsupportedError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: How long an attempt to clean up may take, unless it is part of a call that has a timeout.
 CLEAN_UP_TIMEOUT_S = 2.0

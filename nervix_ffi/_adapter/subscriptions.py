@@ -25,7 +25,7 @@ from nervix_ffi._adapter.sessions import (
 )
 from nervix_ffi._native.deadline import NO_DEADLINE
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, official
+from nervix_ffi._native.library import CData, ffi, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results import events
@@ -42,7 +42,6 @@ from nervix_ffi.errors import (
 
 if TYPE_CHECKING:
     from nervix_ffi._data.column import Column
-    from nervix_ffi._ffi import CData
     from nervix_ffi._native.row_iterator import DecodedRows
 
 #: As in the bundled library. Beyond it the thread stops reading, and the library overflows.

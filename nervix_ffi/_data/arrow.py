@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol, TypeGuard, runtime_checkable
 
 from nervix_ffi._capi import capsule_address
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.marshal import check
 from nervix_ffi._native.owner import new_arrow_capsules
 
@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     import pandas
     import polars
     import pyarrow
-
-    from nervix_ffi._ffi import CData
 
 
 @runtime_checkable

@@ -17,7 +17,7 @@ from nervix_ffi._data.models import RowLike
 from nervix_ffi._data.packer import RowPacker
 from nervix_ffi._data.pandas import unwrap_frame
 from nervix_ffi._data.schema import Schema, batch_schema
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.marshal import check, require
 from nervix_ffi._native.owner import Owner, borrow
 from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
@@ -26,8 +26,6 @@ from nervix_ffi.errors import InvalidArgumentError, ProtocolError
 
 if TYPE_CHECKING:
     import pyarrow
-
-    from nervix_ffi._ffi import CData
 
 
 class Batch(ArrowRows, RowContainer):

@@ -7,20 +7,17 @@ from array import array
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from nervix_ffi._capi import mask_cells, split_cells, zip_cells
 from nervix_ffi._data.column_types import column_type
 from nervix_ffi._data.fields import Field
 from nervix_ffi._data.values import REDACTED
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi._util.text import printable_name
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import TypeMismatchError, UnsupportedError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 @dataclass(frozen=True, repr=False)

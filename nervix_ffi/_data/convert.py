@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
 from nervix_ffi._data.validation import check_sizes
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
-    from nervix_ffi._ffi import CData
 
 CoreOptions: TypeAlias = Mapping[str, Any]
 Report: TypeAlias = dict[str, Any]

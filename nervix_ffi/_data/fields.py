@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from nervix_ffi._data.column_types import COLUMN_TYPES
 from nervix_ffi._data.models import (
@@ -16,13 +16,10 @@ from nervix_ffi._data.models import (
     omissible_keys,
 )
 from nervix_ffi._native.lexer import fold_name, tokenize
-from nervix_ffi._native.library import ffi
+from nervix_ffi._native.library import CData, ffi
 from nervix_ffi._native.marshal import NULL
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import InvalidArgumentError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 class Level(NamedTuple):

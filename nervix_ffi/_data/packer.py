@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from nervix_ffi._capi import new_packer
 from nervix_ffi._data.column import read_batch_column, to_dicts
@@ -18,14 +18,11 @@ from nervix_ffi._data.fields import Level
 from nervix_ffi._data.models import as_dict, find_layout
 from nervix_ffi._data.rows import encode_row, find_reader
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import BudgetError, check
 from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._util.times import EPOCH_UTC, Duration, Timestamp
 from nervix_ffi.errors import DataError, InvalidArgumentError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: An immutable copy of a row: packed, or in the ``rows`` format if it needs the conversion table.
 RowCopy: TypeAlias = bytes | str

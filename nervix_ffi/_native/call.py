@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi.errors import CancelledError, ClosedError, Error, InterruptedReadError
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
     from nervix_ffi._native.log import Log
     from nervix_ffi._native.waker import Waiters, Waker
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from nervix_ffi._native.library import CData
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._util.pickling import refuse_pickling
 from nervix_ffi.errors import ClosedError
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
     from nervix_ffi._native.log import Log
 
 #: Placeholder for the call's native cancel token in the arguments of ``wait``.

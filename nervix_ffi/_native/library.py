@@ -23,9 +23,11 @@ except ModuleNotFoundError as error:
     ) from error
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import Lib
+    from nervix_ffi._ffi import CData, Lib
+else:
+    CData = ffi.CData
 
-__all__ = ["VARIABLE", "Library", "bundled", "compiled", "ffi", "has_extension", "lib", "library"]
+__all__ = ["CData", "compiled", "ffi"]
 
 #: The environment variable that selects the library that owns sessions.
 VARIABLE = "NERVIX_CLIENT_LIBRARY"

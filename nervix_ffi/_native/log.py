@@ -9,19 +9,16 @@ from collections import deque
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nervix_ffi._native.atomic import take_first
-from nervix_ffi._native.library import has_extension, lib
+from nervix_ffi._native.library import CData, has_extension, lib
 from nervix_ffi._native.marshal import check, read_json, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._util.text import one_line
 from nervix_ffi._util.times import Timestamp
 from nervix_ffi.errors import Error
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 logger = logging.getLogger("nervix_ffi")
 

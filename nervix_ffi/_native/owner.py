@@ -22,13 +22,9 @@ the same pattern: the capsules exist first, and the library writes into them.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from nervix_ffi._capi import Owner, bind, new_arrow_capsules, view
-from nervix_ffi._native.library import compiled, ffi
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
+from nervix_ffi._native.library import CData, compiled, ffi
 
 __all__ = ["Owner", "Release", "address_of", "adopt", "borrow", "new_arrow_capsules"]
 

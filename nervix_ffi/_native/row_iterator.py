@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from nervix_ffi._capi import new_row_iterator
+from nervix_ffi._native.library import CData
 from nervix_ffi._native.owner import address_of
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 class DecodedRows(NamedTuple):

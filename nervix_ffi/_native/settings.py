@@ -10,14 +10,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.lexer import fold_name
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check, encode, optional
 from nervix_ffi._native.owner import adopt
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
     from nervix_ffi._results.outcome import PreviewId
 
 DEFAULT_SERVER = "http://127.0.0.1:47391"

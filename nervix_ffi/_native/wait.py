@@ -8,11 +8,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native.call import Call, Pause
-from nervix_ffi._native.library import library
+from nervix_ffi._native.library import CData, library
 from nervix_ffi._native.waker import Waiters, Waker
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
     from nervix_ffi._native.deadline import Deadline
     from nervix_ffi._native.handle import Handle
 

@@ -7,16 +7,13 @@ import os
 import select
 import threading
 from types import BuiltinFunctionType
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.marshal import call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.errors import ClosedError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: The main thread's longest sleep, and so how long a signal can wait for its handler.
 SIGNAL_DELAY_S = 0.1

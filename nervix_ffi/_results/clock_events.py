@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import call_with_outputs, read_restoration
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, RestorationCause
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 @dataclass(frozen=True)

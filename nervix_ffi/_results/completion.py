@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import call_with_outputs
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi.enums import CompletionKind, CompletionStatus
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 @dataclass(frozen=True)

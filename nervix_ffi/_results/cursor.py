@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._native.atomic import call_atomically
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.row_iterator import DecodedRows, iterate_rows
@@ -18,7 +18,6 @@ from nervix_ffi._results.events import Event, Rows, SchemaCache, read_event
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
-    from nervix_ffi._ffi import CData
     from nervix_ffi._native.handle import Handle
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from nervix_ffi._data import arrow
 from nervix_ffi._data.arrow import ArrowRows
@@ -14,7 +14,7 @@ from nervix_ffi._data.column import Cells, Column, read_batch_column, read_colum
 from nervix_ffi._data.html import rows_to_html
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.schema import Schema, read_schema
-from nervix_ffi._native.library import ffi, has_extension, lib
+from nervix_ffi._native.library import CData, ffi, has_extension, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, check, read_restoration, require
 from nervix_ffi._native.owner import Owner, borrow
@@ -24,9 +24,6 @@ from nervix_ffi._util.text import MAX_TEXT_CHARS, printable_name, printable_text
 from nervix_ffi._util.times import Duration
 from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause
 from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 @dataclass(eq=False, repr=False)

@@ -18,7 +18,7 @@ from nervix_ffi._native import shutdown
 from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner
@@ -34,7 +34,6 @@ from nervix_ffi.errors import DeadlineError, Error
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
-    from nervix_ffi._ffi import CData
     from nervix_ffi._writer.sync_reporter import Reporter
 
 

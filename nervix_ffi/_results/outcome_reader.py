@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nervix_ffi._data.arrow import Exported
 from nervix_ffi._data.schema import read_schema
 from nervix_ffi._native.lexer import redact
-from nervix_ffi._native.library import has_extension, lib
+from nervix_ffi._native.library import CData, has_extension, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, read_json
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.partial import partial_result
@@ -34,9 +34,6 @@ from nervix_ffi._results.outcome import (
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.times import Duration, Timestamp
 from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: The keys of the details whose values are nanoseconds.
 _TIME_TYPES = {

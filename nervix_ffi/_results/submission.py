@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import call_with_outputs
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_text
@@ -20,9 +20,6 @@ from nervix_ffi.enums import (
     SubmissionUncertainty,
 )
 from nervix_ffi.errors import BatchFailed, NotAdmitted, OutcomeUnknown, ProcessingFailed
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 @dataclass(frozen=True)

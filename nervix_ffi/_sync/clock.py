@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
@@ -37,7 +37,6 @@ from nervix_ffi.errors import (
 )
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
     from nervix_ffi._sync.execution import Execution
 
 

@@ -15,7 +15,7 @@ from nervix_ffi._data.model_reader import RowContainer
 from nervix_ffi._native import marshal
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, has_extension, lib, library
+from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, encode
 from nervix_ffi._native.owner import Owner
@@ -46,7 +46,6 @@ from nervix_ffi.errors import (
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
-    from nervix_ffi._ffi import CData
 
 #: How long a block that raised waits for the server to confirm its retry.
 EXIT_RETRY_TIMEOUT_S = 1.0

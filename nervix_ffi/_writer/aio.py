@@ -10,7 +10,7 @@ from nervix_ffi._data.packer import RowPacker
 from nervix_ffi._native import marshal, shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.log import IN_HANDLER
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.owner import Owner
@@ -30,7 +30,6 @@ from nervix_ffi.errors import DataError, DeadlineError, InvalidArgumentError, Re
 
 if TYPE_CHECKING:
     from nervix_ffi._data.models import RowLike
-    from nervix_ffi._ffi import CData
     from nervix_ffi._results.ledger import Ledger
     from nervix_ffi.aio._producer import Producer
 

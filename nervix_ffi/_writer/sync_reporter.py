@@ -11,7 +11,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native import shutdown
-from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi._native.owner import Owner
@@ -22,7 +22,6 @@ from nervix_ffi.errors import Error
 
 if TYPE_CHECKING:
     from nervix_ffi._data.schema import Schema
-    from nervix_ffi._ffi import CData
 
 #: The shortest time between two warnings about failed batches.
 WARNING_INTERVAL_S = 10.0

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import call_with_outputs, check, encode
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.submission import AckPolicy, Grant
@@ -21,9 +21,6 @@ from nervix_ffi._util.times import Duration
 from nervix_ffi.aio._wait import pause, wait
 from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason
 from nervix_ffi.errors import ClosedError, DeadlineError, RejectedError, ReopenRequiredError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 #: The backoff between attempts to open an endpoint that is unavailable.
 MIN_OPEN_BACKOFF_S = 0.05

@@ -5,12 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import redact
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
@@ -21,9 +20,6 @@ from nervix_ffi._util.pickling import Uncopyable, annotate
 from nervix_ffi.aio._concurrency import INTERRUPTIONS
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import Error
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 
 class Execution(Uncopyable):

@@ -12,7 +12,7 @@ from nervix_ffi._data.batch import Batch, BatchData, IpcData, is_ipc, to_batch
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib, library
+from nervix_ffi._native.library import CData, ffi, lib, library
 from nervix_ffi._results.ledger import Ledger, Ticket
 from nervix_ffi._results.submission import SubmissionOutcome, batch_error
 from nervix_ffi._util.enum import enum_or_int
@@ -29,7 +29,6 @@ from nervix_ffi.errors import BatchFailed, ClosedError, Error, ReopenRequiredErr
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from nervix_ffi._ffi import CData
     from nervix_ffi._load.options import ReadOptions
     from nervix_ffi._load.result import LoadItem, LoadResult, LoadSource, Resend
     from nervix_ffi._results.submission import FailedRows

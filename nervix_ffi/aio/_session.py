@@ -20,7 +20,7 @@ from nervix_ffi._native.atomic import take_all, take_first
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
-from nervix_ffi._native.library import ffi, has_extension, lib, library
+from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
 from nervix_ffi._native.log import Notice, logger, open_log
 from nervix_ffi._native.marshal import NULL, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
@@ -68,7 +68,6 @@ from nervix_ffi.errors import (
 if TYPE_CHECKING:
     import pyarrow
 
-    from nervix_ffi._ffi import CData
 
 if not library().bundled and not TYPE_CHECKING:
     from nervix_ffi._adapter.connect import bind_connect

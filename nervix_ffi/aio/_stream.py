@@ -5,19 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import NULL
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.errors import ClosedError
-
-if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
 
 Item = TypeVar("Item")
 
