@@ -16,7 +16,7 @@ use nervix_wire::{decode_client, encode_server, encode_server_reply_parts, Frame
 use crate::common::frames::*;
 use crate::generators;
 
-const STATEMENTS: &[&str] = &[
+pub(crate) const STATEMENTS: &[&str] = &[
     "SHOW CLUSTER STATUS;",
     "LIST DOMAINS;",
     "CREATE SCHEMA s (a U8);",

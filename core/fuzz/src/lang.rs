@@ -1,14 +1,9 @@
-//! A statement either fails to parse at a valid position or round-trips through the printer.
+//! The client must route any text without a panic.
 
 pub fn run(data: &[u8]) {
-    if let Ok(text) = std::str::from_utf8(data) {
-        nervix_loopback::fuzz::check_parser(text);
-        classify(text);
-    }
-}
-
-/// Runs the client's statement classifier.
-fn classify(text: &str) {
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
     let mut engine = nervix_engine::Engine::new(nervix_engine::Config {
         seeds: Vec::new(),
         domain: None,

@@ -18,7 +18,6 @@ pub mod framing;
 pub mod generators;
 pub mod lang;
 mod panics;
-pub mod publish;
 pub mod reassembler;
 pub mod rows;
 pub mod seeds;

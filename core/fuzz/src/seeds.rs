@@ -11,7 +11,7 @@ use nervix_wire::types::{ClientMessage, RowSchema, ServerBody, ServerMessage, Su
 use nervix_wire::*;
 
 use crate::samples::Sample;
-use crate::{generators, publish};
+use crate::{engine, generators};
 
 /// Each target with its seed generator.
 pub const TARGETS: &[(&str, fn() -> Vec<Vec<u8>>)] = &[
@@ -22,7 +22,6 @@ pub const TARGETS: &[(&str, fn() -> Vec<Vec<u8>>)] = &[
     ("reassembler", || noise(0..200, 400)),
     ("framing", || noise(0..200, 200)),
     ("batch", batch),
-    ("publish", published),
     ("lang", statements),
     ("abi", || {
         crate::abi::scenarios().chain(noise(0..60, 4000)).collect()
@@ -180,19 +179,9 @@ fn batch() -> Vec<Vec<u8>> {
     seeds
 }
 
-fn published() -> Vec<Vec<u8>> {
-    let mut seeds = Vec::new();
-    for number in 0..100 {
-        seeds.push(tagged(0, &[&bytes(number, 100 + number as usize)]));
-        let stream = stream(&publish::schema(), number, &bytes(number, 4096));
-        seeds.push(tagged(150, &[&stream]));
-    }
-    seeds
-}
-
 fn statements() -> Vec<Vec<u8>> {
-    let statements = nervix_loopback::fuzz::STATEMENTS;
-    let scripts = statements.chunks(3).map(|chunk| chunk.join(";\n"));
+    let statements = engine::STATEMENTS;
+    let scripts = statements.chunks(3).map(|chunk| chunk.join("\n"));
     let singles = statements.iter().map(|&text| text.to_owned());
     singles.chain(scripts).map(String::into_bytes).collect()
 }

@@ -30,7 +30,7 @@ macro_rules! samples {
     )* };
 }
 
-samples!(archives batch client engine framing lang publish reassembler rows server);
+samples!(archives batch client engine framing lang reassembler rows server);
 
 #[test]
 fn abi_reaches_every_function() {

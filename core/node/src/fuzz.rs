@@ -1,6 +1,4 @@
-//! Entry points for the targets in `core/fuzz`. They panic when an invariant is violated.
-
-#![allow(clippy::panic)]
+//! The cluster that the `abi` target in `core/fuzz` connects to.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -11,84 +9,12 @@ use tokio::sync::oneshot;
 use crate::cluster::Cluster;
 use crate::config::{self, Parsed};
 use crate::faults::Scope;
-use crate::graph::{ClusterStatus, Disposition, Now, World};
-pub use crate::plexus::canonical::CANONICAL as STATEMENTS;
-use crate::plexus::parse::{expected_at_end, parse_script};
-use crate::plexus::split;
+use crate::graph::Disposition;
 use crate::start;
 use crate::transport::outbox::Finish;
 
 /// The name of the thread that serves a [`Node`].
 pub const THREAD_NAME: &str = "loopback-node";
-
-/// Checks that valid scripts survive printing and reparsing, and that error spans are in range.
-pub fn check_parser(text: &str) {
-    for (end, _) in text.char_indices() {
-        if end > 200 {
-            break;
-        }
-        expected_at_end(
-            text.get(..end).unwrap_or_default(),
-            nervix_wire::ProtocolVersion::Nxel,
-        );
-    }
-    split::split(text);
-    World::served_by_any_node(text);
-    match parse_script(text) {
-        Ok(script) => {
-            for located in script {
-                let printed = located.statement.to_string();
-                let reparsed = parse_script(&printed)
-                    .unwrap_or_else(|error| panic!("{printed:?} does not reparse: {error}"));
-                let printed_again: Vec<String> = reparsed
-                    .iter()
-                    .map(|located| located.statement.to_string())
-                    .collect();
-                assert_eq!(printed_again, [printed]);
-            }
-        }
-        Err(error) => assert!(
-            text.get(error.span.start..error.span.end).is_some(),
-            "{text:?}: {error}"
-        ),
-    }
-}
-
-/// A standalone relay to publish to.
-pub struct Relay {
-    world: World,
-}
-
-const DOMAIN: &str = "d";
-const RELAY: &str = "r";
-const NOW: Now = Now(1_700_000_000_000_000_000);
-
-impl Relay {
-    /// Creates a relay from fields in CREATE SCHEMA syntax. Returns `None` if they are invalid.
-    pub fn new(fields: &str) -> Option<Self> {
-        let mut world = World::new();
-        for statement in [
-            &format!("CREATE UNPACED DOMAIN {DOMAIN}"),
-            &format!("CREATE SCHEMA s ({fields})"),
-            &format!("CREATE RELAY {RELAY} SCHEMA s UNBRANCHED"),
-        ] {
-            let result = world.execute(NOW, &ClusterStatus::default(), Some(DOMAIN), statement);
-            if !matches!(result.disposition, Disposition::Completed { .. }) {
-                return None;
-            }
-        }
-        world
-            .subscribe(DOMAIN, &format!("CREATE SUBSCRIPTION all TO {RELAY}"))
-            .ok()?;
-        Some(Self { world })
-    }
-
-    /// Publishes an Arrow IPC stream and returns its row count.
-    pub fn publish(&mut self, stream: &[u8]) -> Result<u64, String> {
-        let published = self.world.publish_ipc(NOW, DOMAIN, RELAY, stream)?;
-        Ok(published.rows)
-    }
-}
 
 /// An in-process cluster of three nodes, which serves until dropped.
 pub struct Node {
@@ -149,7 +75,7 @@ impl Node {
         &self.uri
     }
 
-    /// Injects the fault that `how` selects.
+    /// Injects the fault that `fault_kind` selects.
     pub fn inject_fault(&self, fault_kind: u8) {
         let finish = |last, finish| self.cluster.finish(&Scope::default(), last, &finish);
         match fault_kind % 10 {

@@ -1,6 +1,6 @@
 //! nervix-loopback: a simulated Nervix cluster for development and tests.
 //!
-//! It is a library so that the fuzz targets can use it.
+//! It is a library so that the fuzzer of the C interface can run it in process.
 
 #![forbid(unsafe_code)]
 

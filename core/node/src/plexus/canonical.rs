@@ -1,7 +1,7 @@
 //! Statements to test the language with.
 
 /// Every statement of the language in canonical form.
-pub const CANONICAL: &[&str] = &[
+pub(super) const CANONICAL: &[&str] = &[
     "CREATE UNPACED DOMAIN d",
     "CREATE IF NOT EXISTS PACED DOMAIN d WITH PERIOD 100ms SKEW 10ms",
     "USE d",

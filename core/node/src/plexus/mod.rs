@@ -1,7 +1,6 @@
 //! Lexer, parser and printer for Plexus, the statement language.
 
 pub(crate) mod ast;
-pub(crate) mod canonical;
 pub(crate) mod did_you_mean;
 pub(crate) mod lex;
 pub(crate) mod parse;
@@ -10,6 +9,8 @@ pub(crate) mod split;
 pub(crate) mod units;
 pub(crate) mod unsupported;
 
+#[cfg(test)]
+mod canonical;
 #[cfg(test)]
 mod tests;
 
