@@ -5,8 +5,8 @@ use nervix_wire::types::{
     ConsumerWindow, DomainClockObservation, DomainClockTicked, EmitterBatchDecision,
     EmitterOpenRefusal, EmitterOpened, EmitterSettlement, Fingerprint, OpenEmitterRequest,
     OpenIngestorRequest, ParallelConsumerWindow, ParallelProducerWindow, ProducerAdmission,
-    ProducerEndReason, ProducerOpened, ProducerRefusal, ProducerWindow, SubmissionDisposition,
-    SubmissionRefusal,
+    ProducerEndReason, ProducerOpened, ProducerRefusal, ProducerWindow, RowField,
+    SubmissionDisposition, SubmissionRefusal,
 };
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ use super::flow::{Consumer, Flow, MAX_BATCH_ROWS};
 use super::ids::{ConsumerId, Now, Opener, ProducerId, SubscriptionId, Tag};
 use super::ledger::{not_admitted, Producer};
 use super::World;
-use crate::plexus::ast::{Kind, Window};
+use crate::plexus::ast::{Field, Kind, Window};
 use crate::plexus::print::CommaSeparated;
 
 /// Applies to producers and consumers separately.
@@ -78,39 +78,131 @@ fn force<T>(forced: &mut Named<T>, domain: &str, name: &str, value: T) {
         .push_back(value);
 }
 
-/// Why credit cannot be granted.
-enum CreditError {
-    TooMany,
-    Session,
-    Node,
+/// The names and refusals of producers or of consumers, for the checks that they share.
+struct Role<R> {
+    plural: &'static str,
+    kind: Kind,
+    in_transaction: R,
+    unavailable: R,
+    domain_not_found: R,
+    not_found: R,
+    domain_stopped: R,
+    schema_mismatch: R,
+    too_many: R,
+    session_exhausted: R,
+    node_exhausted: R,
 }
 
-/// Checks the limits for a new handle, given the opener and credit of each existing one.
-fn check_credit(
-    opener: Opener,
-    bytes: u64,
-    open: impl Iterator<Item = (Opener, u64)>,
-) -> Result<(), CreditError> {
-    let (mut handles, mut of_session, mut of_node) = (0, bytes, bytes);
-    for (other, granted) in open {
-        if other.session == opener.session {
-            handles += 1;
-            of_session = of_session.saturating_add(granted);
+const PRODUCER: Role<ProducerRefusal> = Role {
+    plural: "producers",
+    kind: Kind::Ingestor,
+    in_transaction: ProducerRefusal::InTransaction,
+    unavailable: ProducerRefusal::EndpointUnavailable,
+    domain_not_found: ProducerRefusal::DomainNotFound,
+    not_found: ProducerRefusal::IngestorNotFound,
+    domain_stopped: ProducerRefusal::DomainStopped,
+    schema_mismatch: ProducerRefusal::SchemaMismatch,
+    too_many: ProducerRefusal::TooManyProducers,
+    session_exhausted: ProducerRefusal::SessionCapacityExhausted,
+    node_exhausted: ProducerRefusal::NodeCapacityExhausted,
+};
+
+const CONSUMER: Role<EmitterOpenRefusal> = Role {
+    plural: "consumers",
+    kind: Kind::Emitter,
+    in_transaction: EmitterOpenRefusal::InTransaction,
+    unavailable: EmitterOpenRefusal::EndpointUnavailable,
+    domain_not_found: EmitterOpenRefusal::DomainNotFound,
+    not_found: EmitterOpenRefusal::EmitterNotFound,
+    domain_stopped: EmitterOpenRefusal::DomainStopped,
+    schema_mismatch: EmitterOpenRefusal::SchemaMismatch,
+    too_many: EmitterOpenRefusal::TooManyConsumers,
+    session_exhausted: EmitterOpenRefusal::SessionCapacityExhausted,
+    node_exhausted: EmitterOpenRefusal::NodeCapacityExhausted,
+};
+
+impl<R: Copy> Role<R> {
+    /// Finds an endpoint that the session may open. `running` looks it up in its domain's flow.
+    fn find<'a, S>(
+        &self,
+        world: &'a World,
+        opener: Opener,
+        domain: &str,
+        name: &str,
+        running: impl FnOnce(&'a Flow) -> Option<S>,
+    ) -> Result<(&'a Flow, S), (R, String)> {
+        let Self { plural, kind, .. } = *self;
+        if opener.in_transaction {
+            let message = format!("a session that holds a transaction opens no {plural}");
+            return Err((self.in_transaction, message));
         }
-        if other.node == opener.node {
-            of_node = of_node.saturating_add(granted);
+        if !opener.available {
+            let message = format!("the {}'s owner cannot be reached", kind.word());
+            return Err((self.unavailable, message));
         }
+        let Some(found) = world.domains.get(domain) else {
+            return Err((self.domain_not_found, world.unknown_domain_message(domain)));
+        };
+        if found.catalog.get(kind, name).is_none() {
+            return Err((self.not_found, found.catalog.not_found_message(kind, name)));
+        }
+        let flow = found.flow.as_ref();
+        flow.zip(flow.and_then(running)).ok_or_else(|| {
+            let message = format!("the domain `{domain}` is stopped: run START");
+            (self.domain_stopped, message)
+        })
     }
-    if handles >= MAX_PER_SESSION {
-        return Err(CreditError::TooMany);
+
+    fn check_fields(
+        &self,
+        name: &str,
+        fields: &[Field],
+        expected: &[RowField],
+    ) -> Result<(), (R, String)> {
+        if wire_fields(fields) == expected {
+            return Ok(());
+        }
+        let kind = self.kind.word();
+        let message = format!(
+            "the fields of the {kind} `{name}` are {}",
+            CommaSeparated(fields)
+        );
+        Err((self.schema_mismatch, message))
     }
-    if of_session > MAX_SESSION_BYTES {
-        return Err(CreditError::Session);
+
+    /// Checks the limits for a new handle, given the opener and credit of each existing one.
+    fn check_credit(
+        &self,
+        opener: Opener,
+        bytes: u64,
+        open: impl Iterator<Item = (Opener, u64)>,
+    ) -> Result<(), (R, String)> {
+        let (mut handles, mut of_session, mut of_node) = (0, bytes, bytes);
+        for (other, granted) in open {
+            if other.session == opener.session {
+                handles += 1;
+                of_session = of_session.saturating_add(granted);
+            }
+            if other.node == opener.node {
+                of_node = of_node.saturating_add(granted);
+            }
+        }
+        let plural = self.plural;
+        if handles >= MAX_PER_SESSION {
+            let message = format!("a session has at most {MAX_PER_SESSION} {plural}");
+            return Err((self.too_many, message));
+        }
+        if of_session > MAX_SESSION_BYTES {
+            let message =
+                format!("the {plural} of a session share {MAX_SESSION_BYTES} bytes of credit");
+            return Err((self.session_exhausted, message));
+        }
+        if of_node > MAX_NODE_BYTES {
+            let message = format!("the {plural} of a node share {MAX_NODE_BYTES} bytes of credit");
+            return Err((self.node_exhausted, message));
+        }
+        Ok(())
     }
-    if of_node > MAX_NODE_BYTES {
-        return Err(CreditError::Node);
-    }
-    Ok(())
 }
 
 fn limits_are_valid(batches: u32, bytes: u64) -> bool {
@@ -240,94 +332,26 @@ impl World {
             max_outstanding_batches: batches,
             max_outstanding_bytes: bytes,
         } = request;
-        let refuse = |refusal, message: String| Err((refusal, message));
-        if let Some(refusal) = take_forced(
-            &mut self.endpoints.forced_producer_refusals,
-            domain,
-            ingestor,
-        ) {
-            return refuse(refusal, "refused by the control endpoint".to_string());
+        let forced = &mut self.endpoints.forced_producer_refusals;
+        if let Some(refusal) = take_forced(forced, domain, ingestor) {
+            return Err((refusal, "refused by the control endpoint".to_string()));
         }
-        if opener.in_transaction {
-            return refuse(
-                ProducerRefusal::InTransaction,
-                "a session that holds a transaction opens no producers".to_string(),
-            );
-        }
-        if !opener.available {
-            return refuse(
-                ProducerRefusal::EndpointUnavailable,
-                "the ingestor's owner cannot be reached".to_string(),
-            );
-        }
-        let Some(found) = self.domains.get(domain) else {
-            return refuse(
-                ProducerRefusal::DomainNotFound,
-                self.unknown_domain_message(domain),
-            );
-        };
-        if found.catalog.get(Kind::Ingestor, ingestor).is_none() {
-            return refuse(
-                ProducerRefusal::IngestorNotFound,
-                found.catalog.not_found_message(Kind::Ingestor, ingestor),
-            );
-        }
-        let running = found
-            .flow
-            .as_ref()
-            .filter(|flow| !flow.is_stopping())
-            .and_then(|flow| Some((flow, flow.ingestor(ingestor)?)));
-        let Some((flow, state)) = running else {
-            return refuse(
-                ProducerRefusal::DomainStopped,
-                format!("the domain `{domain}` is stopped: run START"),
-            );
-        };
-        let fields = wire_fields(&state.fields);
-        if *expected_fields != fields {
-            return refuse(
-                ProducerRefusal::SchemaMismatch,
-                format!(
-                    "the fields of the ingestor `{ingestor}` are {}",
-                    CommaSeparated(&state.fields)
-                ),
-            );
-        }
+        let (flow, state) = PRODUCER.find(self, opener, domain, ingestor, |flow| {
+            flow.ingestor(ingestor).filter(|_| !flow.is_stopping())
+        })?;
+        PRODUCER.check_fields(ingestor, &state.fields, expected_fields)?;
         if !limits_are_valid(*batches, *bytes) {
-            return refuse(
-                ProducerRefusal::InvalidLimits,
-                format!(
-                    "credit is 1 to {MAX_CREDIT_BATCHES} batches and 1 to \
-                         {MAX_SESSION_BYTES} bytes"
-                ),
+            let message = format!(
+                "credit is 1 to {MAX_CREDIT_BATCHES} batches and 1 to {MAX_SESSION_BYTES} bytes"
             );
+            return Err((ProducerRefusal::InvalidLimits, message));
         }
         let open = self.flows().flat_map(|flow| {
             flow.ledger
                 .producers()
                 .map(|(_, producer)| (producer.opener, producer.granted_bytes))
         });
-        match check_credit(opener, *bytes, open) {
-            Ok(()) => (),
-            Err(CreditError::TooMany) => {
-                return refuse(
-                    ProducerRefusal::TooManyProducers,
-                    format!("a session has at most {MAX_PER_SESSION} producers"),
-                )
-            }
-            Err(CreditError::Session) => {
-                return refuse(
-                    ProducerRefusal::SessionCapacityExhausted,
-                    format!("the producers of a session share {MAX_SESSION_BYTES} bytes of credit"),
-                )
-            }
-            Err(CreditError::Node) => {
-                return refuse(
-                    ProducerRefusal::NodeCapacityExhausted,
-                    format!("the producers of a node share {MAX_NODE_BYTES} bytes of credit"),
-                )
-            }
-        }
+        PRODUCER.check_credit(opener, *bytes, open)?;
         let max_batch_bytes = (*bytes).min(opener.frame_bytes.saturating_sub(FRAME_OVERHEAD_BYTES));
         let id = ProducerId(self.endpoints.newest + 1);
         let mut attachment = [0; 16];
@@ -338,7 +362,7 @@ impl World {
         let opened = ProducerOpened {
             domain: domain.clone(),
             ingestor: ingestor.clone(),
-            fields,
+            fields: expected_fields.clone(),
             generation: flow.generation,
             contract: Fingerprint {
                 bytes: state.contract,
@@ -454,97 +478,29 @@ impl World {
             max_outstanding_batches: batches,
             max_outstanding_bytes: bytes,
         } = request;
-        let refuse = |refusal, message: String| Err((refusal, message));
-        if let Some(refusal) = take_forced(
-            &mut self.endpoints.forced_consumer_refusals,
-            domain,
-            emitter,
-        ) {
-            return refuse(refusal, "refused by the control endpoint".to_string());
+        let forced = &mut self.endpoints.forced_consumer_refusals;
+        if let Some(refusal) = take_forced(forced, domain, emitter) {
+            return Err((refusal, "refused by the control endpoint".to_string()));
         }
-        if opener.in_transaction {
-            return refuse(
-                EmitterOpenRefusal::InTransaction,
-                "a session that holds a transaction opens no consumers".to_string(),
-            );
-        }
-        if !opener.available {
-            return refuse(
-                EmitterOpenRefusal::EndpointUnavailable,
-                "the emitter's owner cannot be reached".to_string(),
-            );
-        }
-        let Some(found) = self.domains.get(domain) else {
-            return refuse(
-                EmitterOpenRefusal::DomainNotFound,
-                self.unknown_domain_message(domain),
-            );
-        };
-        if found.catalog.get(Kind::Emitter, emitter).is_none() {
-            return refuse(
-                EmitterOpenRefusal::EmitterNotFound,
-                found.catalog.not_found_message(Kind::Emitter, emitter),
-            );
-        }
-        let running = found
-            .flow
-            .as_ref()
-            .and_then(|flow| Some((flow, flow.emitter(emitter)?)));
-        let Some((flow, state)) = running else {
-            return refuse(
-                EmitterOpenRefusal::DomainStopped,
-                format!("the domain `{domain}` is stopped: run START"),
-            );
-        };
-        let fields = wire_fields(&state.fields);
-        if *expected_fields != fields {
-            return refuse(
-                EmitterOpenRefusal::SchemaMismatch,
-                format!(
-                    "the fields of the emitter `{emitter}` are {}",
-                    CommaSeparated(&state.fields)
-                ),
-            );
-        }
+        let (flow, state) =
+            CONSUMER.find(self, opener, domain, emitter, |flow| flow.emitter(emitter))?;
+        CONSUMER.check_fields(emitter, &state.fields, expected_fields)?;
         let max_batch_bytes = u64::try_from(state.max_bytes).unwrap_or(u64::MAX);
         if !limits_are_valid(*batches, *bytes) || *bytes < max_batch_bytes {
-            return refuse(
-                EmitterOpenRefusal::InvalidLimits,
-                // A server's refusal names no size either.
-                "the credit is out of range, or cannot hold the emitter's largest batch"
-                    .to_string(),
-            );
+            // A server's refusal names no size either.
+            let message = "the credit is out of range, or cannot hold the emitter's largest batch";
+            return Err((EmitterOpenRefusal::InvalidLimits, message.to_string()));
         }
         let open = self.flows().flat_map(|flow| {
             flow.consumers()
                 .map(|consumer| (consumer.opener, consumer.granted_bytes))
         });
-        match check_credit(opener, *bytes, open) {
-            Ok(()) => (),
-            Err(CreditError::TooMany) => {
-                return refuse(
-                    EmitterOpenRefusal::TooManyConsumers,
-                    format!("a session has at most {MAX_PER_SESSION} consumers"),
-                )
-            }
-            Err(CreditError::Session) => {
-                return refuse(
-                    EmitterOpenRefusal::SessionCapacityExhausted,
-                    format!("the consumers of a session share {MAX_SESSION_BYTES} bytes of credit"),
-                )
-            }
-            Err(CreditError::Node) => {
-                return refuse(
-                    EmitterOpenRefusal::NodeCapacityExhausted,
-                    format!("the consumers of a node share {MAX_NODE_BYTES} bytes of credit"),
-                )
-            }
-        }
+        CONSUMER.check_credit(opener, *bytes, open)?;
         let id = ConsumerId(self.endpoints.newest + 1);
         let opened = EmitterOpened {
             domain: domain.clone(),
             emitter: emitter.clone(),
-            fields,
+            fields: expected_fields.clone(),
             generation: flow.generation,
             contract: Fingerprint {
                 bytes: state.contract,
