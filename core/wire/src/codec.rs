@@ -77,7 +77,7 @@ fn decode<T: Table>(frame: &Frame, identifier: &str, limit: usize) -> Result<T, 
     }
 }
 
-/// Reads the table at position `at`, within the verifier limits of F-3.
+/// Reads the table at `position`, within the verifier limits of F-3.
 pub(crate) fn read<T: Table>(frame: &Frame, position: usize) -> Result<T, Violation> {
     let options = VerifierOptions {
         max_depth: frame.dialect().limits.depth,

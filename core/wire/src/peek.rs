@@ -43,7 +43,7 @@ impl Pieces<'_> {
         Some(bytes)
     }
 
-    /// Follows the offset at `at`.
+    /// Follows the offset at `position`.
     fn reference(&self, position: usize) -> Option<usize> {
         position.checked_add(usize::try_from(u32::from_le_bytes(self.bytes(position)?)).ok()?)
     }

@@ -1,7 +1,7 @@
 //! Positional reads from a FlatBuffer. Only bounds are checked, so callers must verify the frame
 //! first.
 
-/// Reads `N` bytes at `at`.
+/// Reads `N` bytes at `position`.
 pub(crate) fn array<const N: usize>(bytes: &[u8], position: usize) -> Option<[u8; N]> {
     bytes.get(position..)?.first_chunk::<N>().copied()
 }
@@ -21,18 +21,18 @@ pub(crate) fn field(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
     table.checked_add(usize::from(offset))
 }
 
-/// Follows the offset at `at`.
+/// Follows the offset at `position`.
 pub(crate) fn follow(bytes: &[u8], position: usize) -> Option<usize> {
     position.checked_add(u32::from_le_bytes(array(bytes, position)?) as usize)
 }
 
-/// The bytes of the vector at `at`.
+/// The bytes of the vector at `position`.
 fn vector(bytes: &[u8], position: usize) -> Option<&[u8]> {
     let len = u32::from_le_bytes(array(bytes, position)?) as usize;
     bytes.get(position.checked_add(4)?..)?.get(..len)
 }
 
-/// The string at `at`.
+/// The string at `position`.
 pub(crate) fn string(bytes: &[u8], position: usize) -> Option<&str> {
     std::str::from_utf8(vector(bytes, position)?).ok()
 }

@@ -116,7 +116,7 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
         Ok([offset, offset + N].map(|offset| array(self.frame, offset).unwrap_or([0; N])))
     }
 
-    /// Follows the offset at `at` and reads the table there.
+    /// Follows the offset stored at `offset` and reads the table there.
     pub(crate) fn table<T: Table>(&mut self, offset: usize) -> Result<T, Violation> {
         let table = offset.saturating_add(self.verifier.get_uoffset(offset)? as usize);
         T::read(self.frame, self.verifier, table)

@@ -30,8 +30,8 @@ const MAX_COLUMNS: usize = 4096;
 const TAG: usize = 7;
 const VALUE: usize = 8;
 
-/// Scans the RowBatch referenced at `at`. `depth` is the remaining nesting limit, including the
-/// batch.
+/// Scans the RowBatch referenced at `position`. `depth` is the remaining nesting limit, including
+/// the batch.
 pub(crate) fn walk(bytes: &[u8], position: usize, depth: usize) -> Option<ScannedRows> {
     let mut walk = Walk {
         bytes,
@@ -145,7 +145,7 @@ impl Walk<'_> {
         Some(())
     }
 
-    /// Follows the offset at `at`.
+    /// Follows the offset at `position`.
     #[inline(always)]
     fn follow(&self, position: usize) -> Option<usize> {
         let offset = u32::from_le_bytes(self.array(position)?);
@@ -205,7 +205,7 @@ impl Walk<'_> {
         Some(count)
     }
 
-    /// Returns the cell vector of the Row or BranchKey referenced at `at`.
+    /// Returns the cell vector of the Row or BranchKey referenced at `position`.
     #[inline(always)]
     fn cell_vector(&mut self, layout: &mut Layout, position: usize) -> Option<usize> {
         let row = self.follow(position)?;
@@ -239,7 +239,7 @@ impl Walk<'_> {
         Some(())
     }
 
-    /// Reads the cell referenced at `at`, using its column's layout cache.
+    /// Reads the cell referenced at `position`, using its column's layout cache.
     #[inline(always)]
     fn cell(
         &mut self,
@@ -304,7 +304,7 @@ impl Walk<'_> {
         })
     }
 
-    /// Verifies the list referenced at `at`, and returns its packed position and length.
+    /// Verifies the list referenced at `position`, and returns its packed position and length.
     #[inline(never)]
     fn list(&mut self, position: usize, depth: usize) -> Option<u64> {
         let depth = depth.checked_sub(2)?;
@@ -317,7 +317,7 @@ impl Walk<'_> {
         RawCell::entries_at(vector + 4, u32::try_from(count).ok()?)
     }
 
-    /// Verifies the string or bytes referenced at `at`, and returns the packed position and length.
+    /// Verifies the string or bytes referenced at `position`. Returns as `list` does.
     #[inline(never)]
     fn varlen(&mut self, position: usize, is_text: bool) -> Option<u64> {
         let vector = self.follow(position)?;
