@@ -9,12 +9,25 @@ use nervix_wire::types::{DomainClockAttachmentEndReason, DomainClockObservedStat
 use crate::arguments::{export, export_refcount, MaybeOut, MaybeOutBytes, Name, Out, Text};
 use crate::event::type_error;
 
+const NX_CLOCK_EVENT_STATE: i32 = 1;
+const NX_CLOCK_EVENT_TICK: i32 = 2;
+const NX_CLOCK_EVENT_ENDED: i32 = 3;
+const NX_CLOCK_EVENT_INTERRUPTED: i32 = 4;
+const NX_CLOCK_EVENT_RESTORATION_FAILED: i32 = 5;
+
+const NX_CLOCK_STOPPED: i32 = 1;
+const NX_CLOCK_UNINSTALLED: i32 = 2;
+const NX_CLOCK_UNPACED: i32 = 3;
+const NX_CLOCK_PACED: i32 = 4;
+
+const NX_CLOCK_END_DOMAIN_REMOVED: i32 = 1;
+
 fn state_number(state: &DomainClockObservedState) -> i32 {
     match state {
-        DomainClockObservedState::StoppedDomainClock => 1,
-        DomainClockObservedState::UninstalledDomainClock => 2,
-        DomainClockObservedState::UnpacedDomainClock => 3,
-        DomainClockObservedState::PacedDomainClock(_) => 4,
+        DomainClockObservedState::StoppedDomainClock => NX_CLOCK_STOPPED,
+        DomainClockObservedState::UninstalledDomainClock => NX_CLOCK_UNINSTALLED,
+        DomainClockObservedState::UnpacedDomainClock => NX_CLOCK_UNPACED,
+        DomainClockObservedState::PacedDomainClock(_) => NX_CLOCK_PACED,
     }
 }
 
@@ -35,11 +48,11 @@ export! {
 
     fn nx_clock_event_kind_of(event: &ClockEvent) -> i32 {
         match &event.kind {
-            ClockEventKind::State(_) => 1,
-            ClockEventKind::Tick { .. } => 2,
-            ClockEventKind::Ended(_) => 3,
-            ClockEventKind::Interrupted => 4,
-            ClockEventKind::RestorationFailed { .. } => 5,
+            ClockEventKind::State(_) => NX_CLOCK_EVENT_STATE,
+            ClockEventKind::Tick { .. } => NX_CLOCK_EVENT_TICK,
+            ClockEventKind::Ended(_) => NX_CLOCK_EVENT_ENDED,
+            ClockEventKind::Interrupted => NX_CLOCK_EVENT_INTERRUPTED,
+            ClockEventKind::RestorationFailed { .. } => NX_CLOCK_EVENT_RESTORATION_FAILED,
         }
     }
 
@@ -120,7 +133,9 @@ export! {
 
     fn nx_clock_event_end_reason(event: &ClockEvent, reason: Out<i32>) -> FfiResult {
         match &event.kind {
-            ClockEventKind::Ended(DomainClockAttachmentEndReason::DomainRemoved) => reason.put(1),
+            ClockEventKind::Ended(DomainClockAttachmentEndReason::DomainRemoved) => {
+                reason.put(NX_CLOCK_END_DOMAIN_REMOVED)
+            }
             _ => Err(missing_field("end")),
         }
     }
