@@ -8,7 +8,8 @@ use bytes::Bytes;
 use nervix_batch::{difference, Batch, BatchError};
 use nervix_engine::{
     Call, CallResult, Contract, Decision, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
-    OpenRequest, ReopenReason, Role, Settlement, SubmissionOutcome, WriterOptions,
+    OpenRequest, PendingSubmission, ReopenReason, Role, Settlement, SubmissionOutcome,
+    WriterOptions,
 };
 use nervix_wire::types::{ProducerAdmission, RowField};
 
@@ -291,7 +292,7 @@ impl Producer {
     }
 
     /// Lists the submissions with untaken outcomes, in order, and whether each is resolved.
-    pub fn pending(&self) -> Result<Vec<(u64, bool)>, Error> {
+    pub fn pending(&self) -> Result<Vec<PendingSubmission>, Error> {
         let endpoint = &self.endpoint;
         endpoint
             .session
@@ -301,15 +302,9 @@ impl Producer {
     /// Releases a submission and returns its outcome, if it has arrived.
     pub fn release(&self, submission: u64) -> Result<Option<SubmissionOutcome>, Error> {
         let endpoint = &self.endpoint;
-        let released = endpoint
+        endpoint
             .session
-            .enter(|engine, now| engine.release_submission(now, endpoint.id, submission))?;
-        released.ok_or_else(|| {
-            invalid(format!(
-                "the producer has no submission {submission}: its outcome was taken, \
-                 or it was never submitted"
-            ))
-        })
+            .enter(|engine, now| engine.release_submission(now, endpoint.id, submission))?
     }
 
     /// Creates a writer that sends its batches through this producer.

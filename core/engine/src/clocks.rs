@@ -9,6 +9,7 @@ use nervix_wire::types::{
 };
 
 use crate::api::{truncate_message, Arrival, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
+use crate::invariant::expected;
 use crate::projection::{DomainClock, Tick};
 use crate::restoration::RestorationCause;
 use crate::servers::{Backoff, Jitter, BACKGROUND_BACKOFF};
@@ -374,7 +375,7 @@ impl Clocks {
     pub(crate) fn on_exchange_lost(&mut self, conn: ConnId) {
         let domains: Vec<Arc<str>> = self.clocks.keys().cloned().collect();
         for domain in domains {
-            let Some(clock) = self.clocks.get_mut(&domain) else {
+            let Some(clock) = expected(self.clocks.get_mut(&domain)) else {
                 continue;
             };
             if clock.attaching == Some(conn) {

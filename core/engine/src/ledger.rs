@@ -278,7 +278,7 @@ impl Group {
 
 /// Each flush has its own copy of the failures, so that one cannot hide them from another.
 #[derive(Debug)]
-struct Flush {
+struct FlushState {
     /// Its first round consists of the batches up to this identity.
     last: u64,
     /// Its second round: the batches with rows that the host wrote while it handled a failure of
@@ -289,7 +289,7 @@ struct Flush {
     read_at: Option<u64>,
 }
 
-impl Flush {
+impl FlushState {
     fn has_in_first_round(&self, identity: u64) -> bool {
         identity <= self.last && !self.rewrites.contains(&identity)
     }
@@ -313,7 +313,7 @@ pub struct Ledger {
     taken: BTreeSet<u64>,
     /// The writers that have added to a flush's second round since the last failure was settled.
     pub(crate) rewriting: BTreeSet<GroupId>,
-    flushes: BTreeMap<FlushId, Flush>,
+    flushes: BTreeMap<FlushId, FlushState>,
     waiting: BTreeSet<(Awaited, CallId)>,
     awaited_by: BTreeMap<CallId, Awaited>,
     warn_at: Option<Instant>,
@@ -730,7 +730,7 @@ impl Ledger {
             let has_failures = group.reports_to(id) && group.unreported.counts.total() > 0;
             has_failures.then(|| (group_id, group.unreported.clone()))
         });
-        let flush = Flush {
+        let flush = FlushState {
             last: self.last_identity,
             rewrites: BTreeSet::new(),
             failures: failures.collect(),

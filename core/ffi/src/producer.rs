@@ -114,11 +114,11 @@ export! {
             )
         };
         if let Ok(submissions) = submissions.bytes() {
-            fill(submissions, pending.iter().map(|(submission, _)| *submission));
+            fill(submissions, pending.iter().map(|submission| submission.id));
         }
         if let Ok(resolved) = resolved.bytes() {
-            for (slot, (_, has_outcome)) in resolved.iter_mut().zip(&pending) {
-                *slot = u8::from(*has_outcome);
+            for (slot, submission) in resolved.iter_mut().zip(&pending) {
+                *slot = u8::from(submission.is_resolved);
             }
         }
         count.put(pending.len())

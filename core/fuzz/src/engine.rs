@@ -367,7 +367,7 @@ impl Harness {
                 let _ = self.engine.reopen_reason(endpoint_id);
                 let _ = self.engine.admission(endpoint_id);
                 let pending = self.engine.pending(endpoint_id);
-                assert!(pending.windows(2).all(|pair| pair[0].0 < pair[1].0));
+                assert!(pending.windows(2).all(|pair| pair[0].id < pair[1].id));
             }
         }
         Ok(())

@@ -222,7 +222,7 @@ impl Commands {
                 self.retry(cx, id, "the server keeps changing its limits".to_owned());
             }
             ArchiveEnd::Uploaded(reply) => self.on_uploaded(cx, id, reply),
-            ArchiveEnd::Restored(reply) => self.on_restored(cx, id, *reply),
+            ArchiveEnd::Restored(reply) => self.on_restored(cx, conn, id, *reply),
             ArchiveEnd::Refused(refusal) => self.on_download_refused(cx, id, refusal),
             ArchiveEnd::StoredElsewhere(holder) => self.on_stored_elsewhere(cx, id, &holder),
             ArchiveEnd::Redirected(redirect) => self.on_archive_redirected(cx, id, &redirect),
@@ -301,7 +301,13 @@ impl Commands {
     }
 
     /// Handles the reply to a restore (W-3 to W-5).
-    fn on_restored(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId, reply: RestoreReply) {
+    fn on_restored(
+        &mut self,
+        cx: &mut CommandContext<'_>,
+        conn: ConnId,
+        id: ExecutionId,
+        reply: RestoreReply,
+    ) {
         let Some(execution) = expected(self.executions.get(&id)) else {
             return;
         };
@@ -326,8 +332,7 @@ impl Commands {
                     return self.on_archive_redirected(cx, id, redirect);
                 }
                 if !refuses_attempt(&reply) {
-                    // The reply did not arrive on an exchange, and no connection has this ID.
-                    return self.on_disposition(cx, ConnId(0), id, reply);
+                    return self.on_disposition(cx, conn, id, reply);
                 }
                 Failure::outcome(to_outcome(reply))
             }

@@ -63,7 +63,6 @@ impl Endpoints {
             }
             return;
         };
-        endpoint.freed |= call.is_none();
         let message = match endpoint.role() {
             Role::Producer => "the producer was closed",
             Role::Consumer => "the consumer was closed",
@@ -89,6 +88,14 @@ impl Endpoints {
         }
         self.fail_waiting_calls(cx, id, &Error::new(ErrorKind::Closed, message), message);
         self.forget_if_freed(cx, id);
+    }
+
+    /// Closes an endpoint in the background, and forgets it once it owes no outcome.
+    pub(crate) fn free(&mut self, cx: &mut Context, id: EndpointId) {
+        if let Some(endpoint) = self.by_id.get_mut(&id) {
+            endpoint.freed = true;
+        }
+        self.close(cx, None, id);
     }
 
     /// Stops a pending endpoint call. Returns whether it was found.
@@ -632,18 +639,19 @@ impl Endpoints {
 
     fn send_releases(&mut self, cx: &mut Context) {
         for (attachment, role, due) in std::mem::take(&mut self.releases) {
-            let must_retry = due > cx.now || {
+            // Attachments on a lost exchange need no release.
+            if !cx.exchanges.contains_key(&attachment.conn) {
+                continue;
+            }
+            if due <= cx.now {
                 let request = close_request(role, attachment.id);
                 let pending = PendingRequest::Release(attachment.id, role);
-                matches!(
-                    cx.send(attachment.conn, pending, request),
-                    Err(SendError::Full)
-                )
-            };
-            // Attachments on a lost exchange need no release.
-            if must_retry && cx.exchanges.contains_key(&attachment.conn) {
-                self.releases.push((attachment, role, due));
+                match cx.send(attachment.conn, pending, request) {
+                    Ok(()) | Err(SendError::Refused(_)) => continue,
+                    Err(SendError::Full) => {}
+                }
             }
+            self.releases.push((attachment, role, due));
         }
     }
 

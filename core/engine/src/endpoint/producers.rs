@@ -16,13 +16,14 @@ use super::state::{
 };
 use super::Endpoints;
 use crate::api::{
-    truncate_message, CallId, CallResult, EndpointId, Error, ErrorKind, SubmissionOutcome,
-    SubmissionResult, Uncertainty,
+    truncate_message, CallId, CallResult, EndpointId, Error, ErrorKind, PendingSubmission,
+    SubmissionOutcome, SubmissionResult, Uncertainty,
 };
 use crate::context::Context;
 use crate::contract::ReopenReason;
 use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
+use crate::invariant::expected;
 use crate::ledger::{group_closed, GroupId, LedgerId, Ticket};
 use crate::writer::{writer_closed, WriterId};
 
@@ -123,13 +124,16 @@ impl Endpoints {
         }
     }
 
-    pub(crate) fn pending(&self, id: EndpointId) -> Vec<(u64, bool)> {
+    pub(crate) fn pending(&self, id: EndpointId) -> Vec<PendingSubmission> {
         match self.by_id.get(&id).map(|endpoint| &endpoint.side) {
             Some(Side::Producer(producer)) => producer
                 .submissions
                 .iter()
                 .filter(|(_, submission)| matches!(submission.owner, Owner::Host))
-                .map(|(id, submission)| (*id, matches!(submission.state, SendState::Resolved(_))))
+                .map(|(&id, submission)| PendingSubmission {
+                    id,
+                    is_resolved: matches!(submission.state, SendState::Resolved(_)),
+                })
                 .collect(),
             _ => Vec::new(),
         }
@@ -139,25 +143,27 @@ impl Endpoints {
         &mut self,
         id: EndpointId,
         submission: u64,
-    ) -> Option<Option<SubmissionOutcome>> {
-        match self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side) {
-            Some(Side::Producer(producer)) => match producer.submissions.get_mut(&submission) {
-                Some(submitted) if matches!(submitted.owner, Owner::Host) => match &submitted.state
-                {
-                    SendState::Resolved(outcome) => {
-                        let outcome = outcome.clone();
-                        producer.forget(submission);
-                        Some(Some(outcome))
-                    }
-                    _ => {
-                        submitted.owner = Owner::Released;
-                        Some(None)
-                    }
-                },
-                _ => None,
-            },
-            _ => None,
-        }
+    ) -> Result<Option<SubmissionOutcome>, Error> {
+        let unknown = || {
+            let message = format!(
+                "the producer has no submission {submission}: its outcome was taken, or it was \
+                 never submitted"
+            );
+            Error::new(ErrorKind::InvalidArgument, message)
+        };
+        let producer = self.producer(id).ok_or_else(unknown)?;
+        let submitted = producer
+            .submissions
+            .get_mut(&submission)
+            .filter(|submitted| matches!(submitted.owner, Owner::Host))
+            .ok_or_else(unknown)?;
+        let SendState::Resolved(outcome) = &submitted.state else {
+            submitted.owner = Owner::Released;
+            return Ok(None);
+        };
+        let outcome = outcome.clone();
+        producer.forget(submission);
+        Ok(Some(outcome))
     }
 
     pub(super) fn on_submit_reply(
@@ -172,6 +178,7 @@ impl Endpoints {
         };
         let (attach_state, contract) = (endpoint.attach_state, Arc::clone(&endpoint.contract));
         let Side::Producer(producer) = &mut endpoint.side else {
+            debug_assert!(false, "a consumer submitted a batch");
             return Ok(());
         };
         let Some(submitted) = producer.submissions.get(&submission) else {
@@ -491,7 +498,7 @@ impl Endpoints {
             if must_wait(cx) {
                 break;
             }
-            let Some(submitted) = producer.submissions.get(&submission) else {
+            let Some(submitted) = expected(producer.submissions.get(&submission)) else {
                 continue;
             };
             let request = ClientRequest::SubmitBatchRequest(SubmitBatchRequest {

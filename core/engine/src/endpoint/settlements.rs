@@ -35,7 +35,7 @@ pub(super) struct Settlements {
     unsent: BTreeSet<(Instant, u64)>,
     /// Those that no call waits for, by consumer. No set is empty.
     background: BTreeMap<EndpointId, BTreeSet<u64>>,
-    flushes: Vec<Flush>,
+    flushes: Vec<AckFlush>,
 }
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ struct PendingSettlement {
 /// A call that waits for a consumer's background acknowledgements, up to `last_id`. Later ones do
 /// not delay it, since other threads may share the consumer.
 #[derive(Debug)]
-struct Flush {
+struct AckFlush {
     call: CallId,
     consumer: EndpointId,
     last_id: u64,
@@ -322,7 +322,7 @@ impl Endpoints {
 
     /// Completes `call` once the consumer's background acknowledgements so far are resolved.
     pub(crate) fn flush_acks(&mut self, cx: &mut Context, call: CallId, consumer: EndpointId) {
-        self.settlements.flushes.push(Flush {
+        self.settlements.flushes.push(AckFlush {
             call,
             consumer,
             last_id: self.settlements.last_id,

@@ -14,6 +14,7 @@ use crate::api::{
     Uncertainty,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
+use crate::invariant::expected;
 use crate::ledger::Ticket;
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
@@ -316,7 +317,7 @@ impl Producer {
 
     /// Changes a batch's state, and keeps the indexes in step.
     pub(super) fn set_state(&mut self, submission: u64, state: SendState) {
-        let Some(submitted) = self.submissions.get_mut(&submission) else {
+        let Some(submitted) = expected(self.submissions.get_mut(&submission)) else {
             return;
         };
         match submitted.state {

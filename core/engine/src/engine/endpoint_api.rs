@@ -6,8 +6,8 @@ use nervix_wire::types::ProducerAdmission;
 
 use super::Engine;
 use crate::api::{
-    CallId, Decision, Delivery, EndpointId, EndpointState, Error, ErrorKind, Now, Role,
-    SubmissionOutcome,
+    CallId, Decision, Delivery, EndpointId, EndpointState, Error, ErrorKind, Now,
+    PendingSubmission, Role, SubmissionOutcome,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 
@@ -29,7 +29,7 @@ impl Engine {
     /// Frees an endpoint, closing it in the background.
     pub fn free_endpoint(&mut self, now: Now, id: EndpointId) {
         let (endpoints, cx) = &mut self.endpoints(now);
-        endpoints.close(cx, None, id);
+        endpoints.free(cx, id);
         self.drive(now);
     }
 
@@ -38,19 +38,18 @@ impl Engine {
         self.endpoints.admission(id)
     }
 
-    /// Returns `(id, is_resolved)` for each submission whose outcome has not been taken, in order.
-    pub fn pending(&self, id: EndpointId) -> Vec<(u64, bool)> {
+    /// Lists the submissions whose outcome has not been taken, in order.
+    pub fn pending(&self, id: EndpointId) -> Vec<PendingSubmission> {
         self.endpoints.pending(id)
     }
 
-    /// Releases a submission and returns its outcome, if any. A later outcome is discarded. Returns
-    /// `None` for an unknown submission.
+    /// Releases a submission and returns its outcome, if any. A later outcome is discarded.
     pub fn release_submission(
         &mut self,
         now: Now,
         id: EndpointId,
         submission: u64,
-    ) -> Option<Option<SubmissionOutcome>> {
+    ) -> Result<Option<SubmissionOutcome>, Error> {
         let released = self.endpoints.release_submission(id, submission);
         self.drive(now);
         released

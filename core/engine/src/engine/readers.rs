@@ -25,7 +25,7 @@ pub(super) enum WaitTarget {
     Time(Sleep),
 }
 
-/// What must change before a waiting call can complete.
+/// The state that must change before a waiting call can complete.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     Events,

@@ -2,7 +2,7 @@
 
 use nervix_engine::{
     Call, CallId, CallResult, ConnId, EndpointId, EndpointState, ErrorKind, OpenRefusal,
-    ReopenReason, Role, Stop, SubmissionResult, Uncertainty,
+    PendingSubmission, ReopenReason, Role, Stop, SubmissionResult, Uncertainty,
 };
 use nervix_wire::types::*;
 use nervix_wire::Limits;
@@ -15,6 +15,20 @@ fn connected_producer() -> (Harness, ConnId, EndpointId, u64) {
     let (mut harness, conn) = Harness::connected();
     let (producer, open_id) = harness.producer(conn);
     (harness, conn, producer, open_id)
+}
+
+fn resolved(id: u64) -> PendingSubmission {
+    PendingSubmission {
+        id,
+        is_resolved: true,
+    }
+}
+
+fn unresolved(id: u64) -> PendingSubmission {
+    PendingSubmission {
+        id,
+        is_resolved: false,
+    }
 }
 
 fn result(harness: &mut Harness, producer: EndpointId, submission: u64) -> SubmissionResult {
@@ -357,7 +371,7 @@ fn credit_is_held_until_outcome_is_taken() {
     assert!(harness.is_waiting(third) && harness.is_waiting(fourth));
     assert_eq!(
         harness.engine.pending(producer),
-        [(first, false), (second, false)]
+        [unresolved(first), unresolved(second)]
     );
     harness.reply(conn, request, batch_completed());
     // The outcome has arrived but has not been taken.
@@ -365,7 +379,7 @@ fn credit_is_held_until_outcome_is_taken() {
     harness.sends_nothing(conn);
     assert_eq!(
         harness.engine.pending(producer),
-        [(first, true), (second, false)]
+        [resolved(first), unresolved(second)]
     );
     let outcome = harness.rejoin(producer, first);
     assert_eq!(outcome.result, SubmissionResult::Completed);
@@ -375,7 +389,7 @@ fn credit_is_held_until_outcome_is_taken() {
     assert_eq!(harness.expect_batch(conn).2, content(3));
     assert_eq!(
         harness.engine.pending(producer),
-        [(second, false), (third, false)]
+        [unresolved(second), unresolved(third)]
     );
     let call = harness.call(Call::Rejoin(producer, first));
     harness.fails(call, ErrorKind::InvalidArgument);
@@ -440,14 +454,10 @@ fn release_returns_credit() {
         release_result.unwrap().unwrap().result,
         SubmissionResult::Completed
     );
-    assert!(harness
-        .engine
-        .release_submission(now, producer, first)
-        .is_none());
-    assert_eq!(
-        harness.engine.release_submission(now, producer, second),
-        Some(None)
-    );
+    let again = harness.engine.release_submission(now, producer, first);
+    assert_eq!(again.unwrap_err().kind, ErrorKind::InvalidArgument);
+    let released = harness.engine.release_submission(now, producer, second);
+    assert_eq!(released.unwrap(), None);
     assert_eq!(harness.engine.pending(producer), []);
     let call = harness.call(Call::Rejoin(producer, second));
     harness.fails(call, ErrorKind::InvalidArgument);
@@ -471,7 +481,10 @@ fn released_credit_returns_with_outcome() {
     let (one, ..) = harness.expect_batch(conn);
     harness.expect_batch(conn);
     let now = harness.time();
-    harness.engine.release_submission(now, producer, first);
+    harness
+        .engine
+        .release_submission(now, producer, first)
+        .unwrap();
     let third = harness.call(Call::Submit(producer, content(3)));
     assert!(harness.is_waiting(third));
     harness.reply(conn, one, batch_unknown(OutcomeUncertainty::Interrupted));
@@ -642,7 +655,7 @@ fn suspension_pauses_sending() {
     assert_eq!(harness.expect_batch(conn).2, content(2));
     assert_eq!(harness.expect_batch(conn).2, content(3));
     harness.sends_nothing(conn);
-    assert_eq!(harness.engine.pending(producer)[0].0, second);
+    assert_eq!(harness.engine.pending(producer)[0].id, second);
 }
 
 // rule: P-6, SM-5
@@ -741,7 +754,7 @@ fn outcome_survives_stopped_wait() {
         harness.sends_nothing(conn);
         harness.reply(conn, request, batch_completed());
         harness.stop(call, reason);
-        assert_eq!(harness.engine.pending(producer), [(submission, true)]);
+        assert_eq!(harness.engine.pending(producer), [resolved(submission)]);
         assert_eq!(
             result(&mut harness, producer, submission),
             SubmissionResult::Completed
@@ -1371,8 +1384,9 @@ fn all_waiters_receive_outcome() {
     assert_eq!(
         harness
             .engine
-            .release_submission(now, producer, sent_submission),
-        Some(None)
+            .release_submission(now, producer, sent_submission)
+            .unwrap(),
+        None
     );
     harness.reply(conn, request, batch_completed());
     for call in waiting {

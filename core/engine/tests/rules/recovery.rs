@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use nervix_engine::{
     Call, CallId, CallResult, Cause, ClockEventKind, ConnId, EndpointId, EndpointState, ErrorKind,
-    EventKind, Role,
+    EventKind, PendingSubmission, Role,
 };
 use nervix_wire::types::*;
 
@@ -597,7 +597,11 @@ fn unanswered_batch_waits_indefinitely() {
         harness.stop(call, nervix_engine::Stop::Deadline);
         let error = harness.fails(call, ErrorKind::Deadline);
         assert!(error.message.contains("stays with the producer"), "{error}");
-        assert_eq!(harness.engine.pending(producer), [(submission, false)]);
+        let unresolved = PendingSubmission {
+            id: submission,
+            is_resolved: false,
+        };
+        assert_eq!(harness.engine.pending(producer), [unresolved]);
     }
     assert!(!harness.is_reset(conn));
     harness.reply(conn, batch, batch_completed());

@@ -17,7 +17,7 @@ pub(crate) struct Ledger {
     /// A batch's index is also its tag.
     batches: Vec<Batch>,
     group: GroupId,
-    flushes: BTreeMap<FlushId, Flush>,
+    flushes: BTreeMap<FlushId, ExpectedFlush>,
 }
 
 struct Batch {
@@ -48,7 +48,7 @@ impl Batch {
 }
 
 /// The batches, as a flush found them.
-struct Flush {
+struct ExpectedFlush {
     submitted: BTreeSet<usize>,
     known: BTreeSet<usize>,
 }
@@ -152,7 +152,7 @@ impl World {
 
     fn begin_flush(&mut self) {
         let ledger = self.ledger();
-        let flush = Flush {
+        let flush = ExpectedFlush {
             submitted: ledger.select(|_, batch| batch.ticket.identity().is_some()),
             known: ledger.select(|_, batch| batch.reported || batch.dismissed),
         };
@@ -180,7 +180,7 @@ impl World {
 
     fn end_flush(&mut self, id: FlushId) {
         let ledger = self.ledger.as_mut().unwrap();
-        let Flush { submitted, known } = ledger.flushes.remove(&id).unwrap();
+        let ExpectedFlush { submitted, known } = ledger.flushes.remove(&id).unwrap();
         let late = ledger.select(|index, batch| submitted.contains(&index) && batch.is_in_flight());
         assert!(late.is_empty(), "a flush ended before {late:?}");
         let expected = ledger.select(|index, batch| {
