@@ -38,8 +38,8 @@ class InFlight(Uncopyable, Generic[Tag]):
     yet. Threads can share it. See the guide "Producers".
 
     The end of the block waits for every batch, closes this object, and raises BatchFailed for the
-    failures that were not returned. If the block raises, it waits for up to two seconds and logs
-    them instead. Either way, ``poll`` then returns the remaining tags and outcomes.
+    failures that were not returned. If the block raises or that wait is interrupted, it waits for
+    up to two seconds and logs them instead. Either way, ``poll`` then returns the remaining tags.
 
     Args:
         producer: The producer that sends the batches.
@@ -73,17 +73,19 @@ class InFlight(Uncopyable, Generic[Tag]):
     def __exit__(self, kind: object, *_: object) -> None:
         if self._ledger.is_inherited:
             self.close()
-        elif kind is None:
-            self._close(Deadline(None, None))
+        elif kind is not None:
+            self._abort(shutdown.EXIT_FLUSH_TIMEOUT_S)
+        else:
+            try:
+                self._close(Deadline(None, None))
+            except BaseException as interruption:
+                self._abort(shutdown.exit_flush_timeout(interruption))
+                raise
             outcomes = (ticket.read() for ticket in self._group.submitted())
             if failures := [each for each in outcomes if each and not each.completed]:
                 error = batch_error(least_certain(failures), count=len(failures))
                 self._finalizer.detach()
                 raise error
-        else:
-            self._close(Deadline(shutdown.EXIT_FLUSH_TIMEOUT_S, None))
-            self._group.report("was closed")
-            self._finalizer.detach()
 
     @property
     def counts(self) -> RowCounts:
@@ -197,6 +199,12 @@ class InFlight(Uncopyable, Generic[Tag]):
                 wait_for(self._ledger, ticket, deadline)
         self._closed = True
         self._group.close()
+
+    def _abort(self, seconds: float) -> None:
+        """Wait briefly, close and log what is left, while another exception propagates."""
+        self._close(Deadline(seconds, None))
+        self._group.report("was closed")
+        self._finalizer.detach()
 
     def _peek(self, *, every: bool) -> list[int]:
         """Return the keys of all finished batches, or of the first. This can be repeated."""

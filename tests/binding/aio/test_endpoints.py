@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from nervix_ffi import aio
-from tests.support import DOMAIN, TIMEOUT_S, node_with
+from tests.support import DOMAIN, TIMEOUT_S, node_with, wait
 from tests.support.endpoints import GRAPH, ids, override_reply, rows
 
 node = node_with(GRAPH)
@@ -214,3 +214,26 @@ def test_handler_that_returns_a_future_is_not_acknowledged(session):
         with pytest.raises(TypeError):
             consumer.run(lambda _: consumer.stop() or Future())
         consumer.next(timeout=TIMEOUT_S).ack()
+
+
+def test_in_flight_is_closed_if_the_end_of_its_block_is_cancelled(node, monkeypatch, caplog):
+    monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", 0.01)
+
+    async def scenario(session, producer, receive):
+        node.control("delay", kind="SubmitBatchRequest", when="after")
+        batches = aio.InFlight(producer)
+
+        async def block():
+            async with batches:
+                await batches.submit(rows(1), "held")
+                await asyncio.to_thread(wait, node, held=1)
+                asyncio.current_task().cancel()
+
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.create_task(block())
+        remaining = [(tag, outcome.result.name) for tag, outcome in batches.poll()]
+        node.control("release")
+        assert remaining == [("held", "OUTCOME_UNKNOWN")]
+        assert caplog.text.count("an InFlight") == 1
+
+    run(node, scenario)
