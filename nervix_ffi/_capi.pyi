@@ -40,7 +40,7 @@ def capsule_address(capsule: object, name: bytes, /) -> int:
     """Return the pointer in a capsule. Raises ValueError unless it is a capsule of that name."""
 
 def new_row_iterator(address: int, pointer: CData, decode: object, /) -> Iterator[Any]:
-    """See ``iterate_rows``."""
+    """See ``Cursor.iterate``."""
 
 def new_packer(
     fields: tuple[tuple[object, bool, bytes], ...],

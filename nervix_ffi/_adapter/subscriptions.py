@@ -29,7 +29,7 @@ from nervix_ffi._native.library import CData, ffi, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results import events
-from nervix_ffi._results.cursor import Cursor
+from nervix_ffi._results.cursor import Cursor, DecodedRows
 from nervix_ffi.enums import EventKind, Part
 from nervix_ffi.errors import (
     ClosedError,
@@ -42,7 +42,6 @@ from nervix_ffi.errors import (
 
 if TYPE_CHECKING:
     from nervix_ffi._data.column import Column
-    from nervix_ffi._native.row_iterator import DecodedRows
 
 #: As in the bundled library. Beyond it the thread stops reading, and the library overflows.
 MAX_UNREAD_BYTES = 32 << 20

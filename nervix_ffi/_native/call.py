@@ -5,17 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, lib
+from nervix_ffi._native.log import Log
 from nervix_ffi._native.marshal import NULL, check
+from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi.errors import CancelledError, ClosedError, Error, InterruptedReadError
-
-if TYPE_CHECKING:
-    from nervix_ffi._native.log import Log
-    from nervix_ffi._native.waker import Waiters, Waker
 
 
 class Wait:
@@ -190,5 +187,4 @@ class Pause(Wait):
         return self.remaining() == 0 or (self._until is not None and bool(self._until()))
 
     def remaining(self) -> float:
-        """Return the seconds to sleep, unless it is woken."""
         return min(super().remaining(), self._timer.remaining())

@@ -42,7 +42,6 @@ class Handle:
 
     @property
     def closed(self) -> bool:
-        """Whether ``close`` was called."""
         return self._pointer is None
 
     def require_open(self) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from nervix_ffi._native.atomic import take_first
-from nervix_ffi._native.library import CData, has_extension, lib
+from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import check, read_json, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
@@ -82,7 +82,7 @@ class Log:
         if lib.nxx_session_has_records(self._session):
             self._receive()
         if self._unlogged:
-            _log_records([], self._unlogged)
+            _log_records(self._unlogged)
 
     def watch(self, token: CData) -> bool:
         """Read, then make the next record wake a token. Return False if one has arrived already."""
@@ -118,10 +118,10 @@ def _read_notice(record: _Record) -> Notice:
     return Notice(record["level"], record["message"], *details, received_at)
 
 
-def _log_records(records: list[_Record], unlogged: list[_Record]) -> None:
-    """Log ``unlogged``, then ``records``. If a handler raises, the rest stays in ``unlogged``."""
+def _log_records(unlogged: list[_Record]) -> None:
+    """Empty the list into the log. If a handler raises, the rest stays in it."""
     # A private queue, or a handler that makes a call would recurse once for every record.
-    queue = deque(records)
+    queue = deque[_Record]()
     try:
         with suppress(IndexError):
             while True:
@@ -133,9 +133,9 @@ def _log_records(records: list[_Record], unlogged: list[_Record]) -> None:
 
 
 def _log_rest(session: weakref.ref[CData], unlogged: list[_Record]) -> None:
-    pointer = session()
-    records = None if pointer is None else read_json(lib.nxx_session_records, pointer)
-    _log_records(records or [], unlogged)
+    if (pointer := session()) is not None:
+        unlogged += read_json(lib.nxx_session_records, pointer) or []
+    _log_records(unlogged)
 
 
 def _log_record(record: _Record) -> None:
@@ -159,8 +159,3 @@ def _handle(record: logging.LogRecord) -> None:
     except Error:
         # It would pass for the error of the call that is logging, which may have succeeded.
         logging.Handler().handleError(record)
-
-
-def open_log(session: CData) -> Log | None:
-    """Return a session's log, or None if the library keeps none."""
-    return Log(session) if has_extension("nxx_session_records") else None

@@ -11,6 +11,7 @@ new object straight into it, so there is no hand-over for Ctrl-C to interrupt::
 does so early. Closing a handle only drops a reference, so a call that is still running keeps its
 object. The cycle collector tracks neither owners nor their pointers. It therefore cannot release
 an object while a ``__del__`` method or a suspended generator in the same cycle can still use it.
+The release function must not refer to the owner, because that cycle is never collected.
 
 **Retain while borrowed (B-3).** Each ``Owner.pointer`` keeps its owner alive, and each view from
 ``borrow`` keeps a pointer alive. A cast or a copy of a pointer, as in a C array, does not.
@@ -26,10 +27,7 @@ from collections.abc import Callable
 from nervix_ffi._capi import Owner, bind, new_arrow_capsules, view
 from nervix_ffi._native.library import CData, compiled, ffi
 
-__all__ = ["Owner", "Release", "address_of", "adopt", "borrow", "new_arrow_capsules"]
-
-#: A native destructor. It must not refer to the owner, because that cycle is never collected.
-Release = Callable[["CData"], object]
+__all__ = ["Owner", "address_of", "adopt", "borrow", "new_arrow_capsules"]
 
 
 def address_of(pointer: CData) -> int:
@@ -41,7 +39,7 @@ _CALLED = b"nxx_writer_append", b"nxx_subscription_position", b"nxx_subscription
 bind(ffi.new, ffi.gc, *(address_of(compiled.nervix_slot(name)) for name in _CALLED))
 
 
-def adopt(pointer: CData, release: Release) -> CData:
+def adopt(pointer: CData, release: Callable[[CData], object]) -> CData:
     """Give an owner to an object that a function returned, and return the owner's pointer.
 
     Prefer an out-parameter: Ctrl-C between the function and this call leaks the object.

@@ -1,4 +1,4 @@
-/* The iterator behind Subscription.rows; see row_iterator.py. It calls the library without releasing
+/* The iterator behind Subscription.rows; see Cursor.iterate. It calls the library without releasing
  * the GIL, and no signal handler can run between taking a row and returning it. */
 
 typedef struct {
@@ -91,7 +91,7 @@ static PyType_Slot rows_slots[] = {
 };
 
 static PyType_Spec rows_spec = {
-    "nervix_ffi._native.row_iterator.RowIterator", sizeof(nervix_rows), 0,
+    "nervix_ffi._capi.RowIterator", sizeof(nervix_rows), 0,
     Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC | Py_TPFLAGS_DISALLOW_INSTANTIATION, rows_slots};
 
 static PyObject *rows_new(PyObject *module, PyObject *arguments) {

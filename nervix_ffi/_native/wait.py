@@ -5,15 +5,12 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from nervix_ffi._native.call import Call, Pause
+from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import CData, library
 from nervix_ffi._native.waker import Waiters, Waker
-
-if TYPE_CHECKING:
-    from nervix_ffi._native.deadline import Deadline
-    from nervix_ffi._native.handle import Handle
 
 __all__ = ["follow_log", "pause", "wait"]
 

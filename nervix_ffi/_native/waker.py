@@ -41,7 +41,6 @@ class Waiters(set[Waiter]):
     __slots__ = ()
 
     def wake(self) -> None:
-        """Wake all of them."""
         for waiter in list(self):
             waiter.wake()
 
@@ -68,7 +67,6 @@ class Waker:
         return token.pointer
 
     def wake(self, key: int = 0) -> None:
-        """Queue a key."""
         lib.nxx_waker_wake(self._pointer, key)
 
     def take(self, seconds: float = 0.0) -> list[int]:

@@ -1,24 +1,41 @@
 """A subscription's place in the core's queue of events.
 
-With another library, ``_adapter/subscriptions.py`` implements this class instead.
+With another library, ``_adapter/subscriptions.py`` implements ``Cursor`` instead.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
+from nervix_ffi._capi import new_row_iterator
 from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.atomic import call_atomically
+from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import check, encode
-from nervix_ffi._native.owner import Owner
-from nervix_ffi._native.row_iterator import DecodedRows, iterate_rows
+from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._results.events import Event, Rows, SchemaCache, read_event
 
-if TYPE_CHECKING:
-    from nervix_ffi._data.schema import Schema
-    from nervix_ffi._native.handle import Handle
+
+class DecodedRows(NamedTuple):
+    """Consecutive rows. They are only a cache: the core gives each position to one caller.
+
+    Attributes:
+        start: The position of the first row.
+        rows: The rows. An iterator replaces each by None as it takes it.
+        to_model: Converts a row to a model. None returns dicts.
+    """
+
+    start: int
+    rows: list[dict[str, Any]]
+    to_model: Callable[[dict[str, Any]], Any] | None
+
+    def has_row(self, position: int) -> bool:
+        """Return whether an iterator would find a row for this position."""
+        index = position - self.start
+        return 0 <= index < len(self.rows) and self.rows[index] is not None
 
 
 class Cursor:
@@ -68,5 +85,8 @@ class Cursor:
         lib.nxx_subscription_close(self.pointer)
 
     def iterate(self, decode: Callable[[], DecodedRows | None]) -> Iterator[Any]:
-        """Iterate over the unread rows, as ``iterate_rows`` does."""
-        return iterate_rows(self.pointer, decode)
+        """Iterate over the unread rows, calling ``decode`` for more until it returns None.
+
+        Unlike a generator, it survives an exception, and it mixes freely with other reads.
+        """
+        return new_row_iterator(address_of(self.pointer), self.pointer, decode)

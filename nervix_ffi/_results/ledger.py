@@ -270,7 +270,6 @@ class Group:
         return lib.nxx_group_wait
 
     def new_ticket(self, key: int, rows: int) -> Ticket:
-        """Create a ticket in the group."""
         submission = _submission_owner()
         check(lib.nxx_group_submission(self.pointer, key, rows, submission.address))
         return Ticket(submission.pointer)

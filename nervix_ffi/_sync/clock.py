@@ -6,12 +6,11 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, lib
-from nervix_ffi._native.marshal import call_with_outputs, check, encode
+from nervix_ffi._native.marshal import call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
 from nervix_ffi._results.clock_events import (
@@ -22,6 +21,7 @@ from nervix_ffi._results.clock_events import (
     read_clock_event,
     read_pacing,
 )
+from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.stream import Stream, receive
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_name
@@ -35,10 +35,6 @@ from nervix_ffi.errors import (
     Error,
     InvalidArgumentError,
 )
-
-if TYPE_CHECKING:
-    from nervix_ffi._sync.execution import Execution
-
 
 #: 11 days after the epoch. A smaller timestamp was probably given in seconds or milliseconds.
 _MIN_PLAUSIBLE_NS = 10**15
@@ -199,14 +195,6 @@ class ClockReading:
         call = self._pointer, timestamp, TOKEN, reached
         wait(self._session, lib.nxx_session_sleep_until, Deadline(timeout, cancel), *call)
         return bool(reached[0])
-
-
-def read_clock(session: Handle, domain: str) -> ClockReading | None:
-    """Return the current reading of a domain's clock, or None if it is not attached."""
-    name = encode(domain, "the domain")
-    out = Owner("nx_domain_clock", lib.nx_domain_clock_release)
-    check(lib.nx_session_domain_clock(session.pointer, name, len(name), out.address))
-    return ClockReading(session, out.pointer) if out else None
 
 
 class Clock(Stream[ClockEvent]):

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._results.cursor import Cursor, DecodedRows
 from nervix_ffi._util.callbacks import call_back as call_back
 from nervix_ffi._util.callbacks import call_handler as call_handler
 from nervix_ffi._util.callbacks import check_callback as check_callback
-
-if TYPE_CHECKING:
-    from nervix_ffi._data.batch import Batch
-    from nervix_ffi._native.row_iterator import DecodedRows
-    from nervix_ffi._results.cursor import Cursor
 
 #: The exceptions with which Python itself interrupts a call.
 INTERRUPTIONS = KeyboardInterrupt, SystemExit

@@ -7,11 +7,12 @@ import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast
+from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 from nervix_ffi._data.arrow import ArrowRows
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._native import marshal
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -23,8 +24,7 @@ from nervix_ffi._native.wait import wait
 from nervix_ffi._sync.concurrency import call_handler, check_callback
 from nervix_ffi._sync.endpoint import Endpoint
 from nervix_ffi._sync.stream import CallIterator, Stream, receive
-from nervix_ffi._util.attempts import FAILED_ATTEMPTS
-from nervix_ffi._util.callbacks import CallbackKindError
+from nervix_ffi._util.callbacks import FAILED_ATTEMPTS, CallbackKindError, count_failure
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._util.times import Timestamp
@@ -43,9 +43,6 @@ from nervix_ffi.errors import (
     TypeMismatchError,
     UncertainError,
 )
-
-if TYPE_CHECKING:
-    from nervix_ffi._data.schema import Schema
 
 #: How long a block that raised waits for the server to confirm its retry.
 EXIT_RETRY_TIMEOUT_S = 1.0
@@ -183,7 +180,6 @@ class Consumer(Endpoint, Stream["Delivery"]):
         on_error: str,
         max_attempts: int,
     ) -> None:
-        """Call the handler, and apply the error policy."""
         try:
             call_handler(handler, delivery)
         except (CallbackKindError, TypeMismatchError):
@@ -191,12 +187,12 @@ class Consumer(Endpoint, Stream["Delivery"]):
         except Exception as error:
             if on_error == "raise":
                 raise
-            attempt = FAILED_ATTEMPTS.add((self.domain, self.name, delivery.identity))
+            attempt = count_failure((self.domain, self.name, delivery.identity))
             is_last = on_error == "reject" and attempt >= max_attempts
             delivery._settle_failure(error, attempt, reject=is_last)
         else:
             if FAILED_ATTEMPTS and delivery._may_ack:
-                FAILED_ATTEMPTS.discard((self.domain, self.name, delivery.identity))
+                FAILED_ATTEMPTS.pop((self.domain, self.name, delivery.identity), None)
 
     def _flush_acks(self, handle: Handle, timeout: float | None) -> None:
         """Wait for the pipelined acknowledgements, and log those that stay unconfirmed."""

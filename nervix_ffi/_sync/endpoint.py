@@ -68,10 +68,8 @@ class OpenRequest:
                     raise
                 raise unavailable from None
             except RejectedError as error:
-                if (
-                    error.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE
-                    or retry_until.remaining() == 0
-                ):
+                is_transient = error.refusal == OpenRefusal.ENDPOINT_UNAVAILABLE
+                if not is_transient or retry_until.remaining() == 0:
                     raise
                 unavailable = error.with_traceback(None)
             jitter = os.urandom(1)[0] / 255  # `random` would advance a seeded generator.

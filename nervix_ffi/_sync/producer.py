@@ -379,7 +379,6 @@ class Producer(Endpoint):
         return enum_or_int(Admission, lib.nx_producer_admission(self._handle.pointer))
 
     def _dispatch(self) -> None:
-        """Run the callbacks and warnings that are due."""
         self._ledger.dispatch()
 
     def _convert(self, data: BatchData | IpcData, cast: bool) -> Batch | IpcData:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nervix_ffi._native.call import Call, Pause
 from nervix_ffi._native.deadline import NO_DEADLINE, CancelToken, Deadline
@@ -12,13 +12,11 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waker
+from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.in_flight import InFlight
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.errors import Error, InvalidArgumentError
-
-if TYPE_CHECKING:
-    from nervix_ffi._results.outcome import Outcome
 
 
 class _Command:
@@ -129,7 +127,7 @@ class Selector(Uncopyable):
             for source in self._sources:
                 if isinstance(source, InFlight):
                     watches[source] = call = Call(self._waker)
-                    handle = source.producer._ledger.handle(source._group)
+                    handle = source._ledger.handle(source._group)
                     call.start(handle, source._group.wait_function, NO_DEADLINE, (TOKEN,))
             while not (ready := self._poll(watches)):
                 deadline.check("no batch or command has finished")
@@ -159,8 +157,7 @@ class Selector(Uncopyable):
         if command is None or not command.poll():
             raise InvalidArgumentError("the command is not ready; add it, and wait for it first")
         if command.error is not None:
-            command.error.execution = execution
-            command.error.reference = execution.reference
+            execution._attach_to(command.error)
             raise command.error
         return execution._read_outcome(command.outcome.pointer)
 

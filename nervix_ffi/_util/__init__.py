@@ -7,29 +7,16 @@ import sys
 from types import FunctionType
 from typing import Any, get_type_hints
 
-from nervix_ffi._util.callbacks import call_handler, check_callback
-from nervix_ffi._util.platform import (
-    make_private,
-    register_at_fork,
-    replace_process,
-    try_lock,
-    use_utf8_pipes,
-)
-from nervix_ffi._util.text import escape_controls, one_line, printable_text
-
-__all__ = [
-    "call_handler",
-    "check_callback",
-    "escape_controls",
-    "make_private",
-    "one_line",
-    "printable_text",
-    "publish",
-    "register_at_fork",
-    "relaunch_with_library",
-    "try_lock",
-    "use_utf8_pipes",
-]
+from nervix_ffi._util.callbacks import call_handler as call_handler
+from nervix_ffi._util.callbacks import check_callback as check_callback
+from nervix_ffi._util.platform import make_private as make_private
+from nervix_ffi._util.platform import register_at_fork as register_at_fork
+from nervix_ffi._util.platform import replace_process
+from nervix_ffi._util.platform import try_lock as try_lock
+from nervix_ffi._util.platform import use_utf8_pipes as use_utf8_pipes
+from nervix_ffi._util.text import escape_controls as escape_controls
+from nervix_ffi._util.text import one_line as one_line
+from nervix_ffi._util.text import printable_text as printable_text
 
 
 def publish(namespace: dict[str, Any]) -> None:
@@ -68,13 +55,8 @@ def relaunch_with_library(path: str | None) -> None:
 
     environment = {**os.environ, "NERVIX_CLIENT_LIBRARY": path}
     # After the restart, a failed import could only be reported as a traceback.
-    trial = subprocess.run(
-        [sys.executable, "-c", "import nervix_ffi"],
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    command = [sys.executable, "-c", "import nervix_ffi"]
+    trial = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if trial.returncode != 0:
         raise ImportError(trial.stderr.strip().rpartition("\n")[2] or f"cannot load {path}")
     replace_process([sys.executable, *sys.orig_argv[1:]], environment)

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context, ContextVar, copy_context
 from dataclasses import asdict
-from typing import TYPE_CHECKING
 
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.log import logger
@@ -19,9 +19,6 @@ from nervix_ffi._results.ledger import Flush, Ledger, Ticket, count_rows
 from nervix_ffi._results.submission import FailedRows, WriterStats
 from nervix_ffi._util.callbacks import check_finished
 from nervix_ffi.errors import Error
-
-if TYPE_CHECKING:
-    from nervix_ffi._data.schema import Schema
 
 #: The shortest time between two warnings about failed batches.
 WARNING_INTERVAL_S = 10.0
@@ -75,7 +72,6 @@ class Reporter:
         self._is_released = False
 
     def begin_flush(self, *, closes: bool = False) -> Flush:
-        """Create a flush of this writer."""
         return Flush(self._ledger, self.group, closes)
 
     def is_dispatching(self) -> bool:

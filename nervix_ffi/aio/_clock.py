@@ -5,12 +5,11 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, lib
-from nervix_ffi._native.marshal import call_with_outputs, check, encode
+from nervix_ffi._native.marshal import call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._results.clock_events import (
     TICK,
@@ -23,6 +22,7 @@ from nervix_ffi._results.clock_events import (
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import printable_name
 from nervix_ffi._util.times import Duration, Timestamp
+from nervix_ffi.aio._execution import Execution
 from nervix_ffi.aio._stream import Stream, receive
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import ClockState
@@ -34,10 +34,6 @@ from nervix_ffi.errors import (
     Error,
     InvalidArgumentError,
 )
-
-if TYPE_CHECKING:
-    from nervix_ffi.aio._execution import Execution
-
 
 #: 11 days after the epoch. A smaller timestamp was probably given in seconds or milliseconds.
 _MIN_PLAUSIBLE_NS = 10**15
@@ -198,14 +194,6 @@ class ClockReading:
         call = self._pointer, timestamp, TOKEN, reached
         await wait(self._session, lib.nxx_session_sleep_until, Deadline(timeout, cancel), *call)
         return bool(reached[0])
-
-
-def read_clock(session: Handle, domain: str) -> ClockReading | None:
-    """Return the current reading of a domain's clock, or None if it is not attached."""
-    name = encode(domain, "the domain")
-    out = Owner("nx_domain_clock", lib.nx_domain_clock_release)
-    check(lib.nx_session_domain_clock(session.pointer, name, len(name), out.address))
-    return ClockReading(session, out.pointer) if out else None
 
 
 class Clock(Stream[ClockEvent]):

@@ -9,12 +9,12 @@ import asyncio
 import concurrent.futures.thread  # noqa: F401 - asyncio's lazy import fails without a descriptor
 import inspect
 from asyncio import to_thread as to_thread
-from collections.abc import AsyncIterator, Awaitable, Callable, Sized
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sized
+from functools import partial
 from typing import Any
 
 from nervix_ffi._data.batch import Batch
-from nervix_ffi._native.row_iterator import AsyncRowIterator, DecodedRows
-from nervix_ffi._results.cursor import Cursor
+from nervix_ffi._results.cursor import Cursor, DecodedRows
 from nervix_ffi._util.callbacks import CallbackKindError, check_finished, check_handled
 from nervix_ffi._util.callbacks import check_callback as check_kind
 
@@ -25,11 +25,25 @@ INTERRUPTIONS = KeyboardInterrupt, SystemExit, asyncio.CancelledError
 MAX_INLINE_ROWS = 256
 
 
-def iterate(
-    cursor: Cursor, decode: Callable[[], Awaitable[DecodedRows | None]]
-) -> AsyncIterator[Any]:
-    """Iterate over the unread rows of a subscription."""
-    return AsyncRowIterator(cursor.pointer, decode)
+class AsyncRowIterator(AsyncIterator[Any]):
+    """The asyncio form of ``Cursor.iterate``."""
+
+    def __init__(self, cursor: Cursor, decode: Callable[[], Awaitable[DecodedRows | None]]) -> None:
+        self._cursor = cursor
+        self._decode = decode
+        self._rows: Iterator[Any] = iter(())
+
+    async def __anext__(self) -> Any:
+        while True:
+            for row in self._rows:
+                return row
+            decoded = await self._decode()
+            if decoded is None:
+                raise StopAsyncIteration
+            self._rows = self._cursor.iterate(partial(next, iter([decoded]), None))
+
+
+iterate = AsyncRowIterator
 
 
 def check_callback(callback: object, name: str) -> None:

@@ -21,8 +21,8 @@ from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
-from nervix_ffi._native.log import Notice, logger, open_log
-from nervix_ffi._native.marshal import NULL, encode, optional, read_text, require
+from nervix_ffi._native.log import Log, Notice, logger
+from nervix_ffi._native.marshal import NULL, call_for_text, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.settings import Settings, bind_connect, prepare_options, read_settings
 from nervix_ffi._plan.aio import Plan, run_statements
@@ -46,7 +46,7 @@ from nervix_ffi._results.graph import Domain, Graph, parse_kind, read_graph, sug
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, quote_filter
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._util.text import printable_name
-from nervix_ffi.aio._clock import Clock, ClockReading, read_clock
+from nervix_ffi.aio._clock import Clock, ClockReading
 from nervix_ffi.aio._consumer import Consumer
 from nervix_ffi.aio._endpoint import OpenRequest
 from nervix_ffi.aio._execution import Execution
@@ -186,10 +186,11 @@ class Session(Uncopyable):
     """
 
     def __init__(self, pointer: CData, settings: Settings) -> None:
-        self._handle = Handle("session", pointer, open_log(pointer))
+        log = Log(pointer) if has_extension("nxx_session_records") else None
+        self._handle = Handle("session", pointer, log)
         follow_log(self._handle)
         self._settings = settings
-        self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
+        self._notices = log.notices if log else deque[Notice]()
         self._last_status: dict[str, Any] = {"counts": {}}
 
     async def __aenter__(self) -> Session:
@@ -310,15 +311,13 @@ class Session(Uncopyable):
         if self.closed:
             return self._last_status | {"connection": "closed"}
         self._handle.read_log()
-        out = Owner("nxx_text", lib.nxx_text_free)
-        marshal.check(lib.nxx_session_status(self._handle.pointer, out.address))
-        status: dict[str, Any] = json.loads(read_text(out))
+        text = call_for_text(lib.nxx_session_status, self._handle.pointer)
+        status: dict[str, Any] = json.loads(text)
         status["counts"]["notices_dropped"] = log.notices_dropped if log else 0
         self._last_status = status
         return status
 
     async def _open_sibling(self, deadline: Deadline) -> Session:
-        """Open another session with the same settings."""
         return await _connect(self._settings, deadline)
 
     # Commands
@@ -408,11 +407,8 @@ class Session(Uncopyable):
         data = encode(query, "the command")
         options = prepare_options(domain, transaction, reference, position, preview)
         out = Owner("nx_execution", lib.nx_execution_free)
-        marshal.check(
-            lib.nxx_session_prepare(
-                self._handle.pointer, data, len(data), options, NULL, out.address
-            )
-        )
+        arguments = data, len(data), options, NULL, out.address
+        marshal.check(lib.nxx_session_prepare(self._handle.pointer, *arguments))
         return Execution(self._handle, query, out.pointer, line, recovered=reference is not None)
 
     async def use(
@@ -511,9 +507,8 @@ class Session(Uncopyable):
                 a domain that exists, uploads a missing directory, or has an invalid START or STOP.
         """
         with naming_file(script):
-            return await self._plan(
-                split_script(read_script(script)), domain, Deadline(timeout, cancel)
-            )
+            statements = split_script(read_script(script))
+            return await self._plan(statements, domain, Deadline(timeout, cancel))
 
     async def _plan(self, statements: list[Statement], domain: str | None, limit: Deadline) -> Plan:
         require("nxx_execution_", "plan()")
@@ -618,7 +613,6 @@ class Session(Uncopyable):
         return None
 
     def _resolve_domain(self, domain: str | None) -> str:
-        """Return the given domain, or else the selected one."""
         domain = self.domain if domain is None else domain
         if domain is None:
             raise InvalidArgumentError("no domain is selected: pass domain=, or call use() first")
@@ -774,7 +768,11 @@ class Session(Uncopyable):
         Returns:
             The latest reading, or None if the clock is not attached.
         """
-        return read_clock(self._handle, self._resolve_domain(domain))
+        name = encode(self._resolve_domain(domain), "the domain")
+        out = Owner("nx_domain_clock", lib.nx_domain_clock_release)
+        arguments = name, len(name), out.address
+        marshal.check(lib.nx_session_domain_clock(self._handle.pointer, *arguments))
+        return ClockReading(self._handle, out.pointer) if out else None
 
     async def next_clock_event(
         self, *, timeout: float | None = None, cancel: CancelToken | None = None
@@ -940,7 +938,6 @@ class Session(Uncopyable):
         raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")
 
     async def _show(self, model: str, name: str, domain: str, deadline: Deadline) -> str:
-        """Return the reply to SHOW CREATE."""
         show = self._prepare(f"SHOW CREATE {model.upper()} {identifier(name, model)};", domain)
         outcome = await show.run(timeout=deadline.remaining(), cancel=deadline.cancel)
         return outcome.message

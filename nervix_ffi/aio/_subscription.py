@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -18,8 +18,7 @@ from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, library
 from nervix_ffi._native.marshal import require
-from nervix_ffi._native.row_iterator import DecodedRows
-from nervix_ffi._results.cursor import Cursor
+from nervix_ffi._results.cursor import Cursor, DecodedRows
 from nervix_ffi._results.events import Event, Rows, SubscriptionEnded
 from nervix_ffi._util.text import printable_name
 from nervix_ffi.aio._concurrency import iterate, to_thread
@@ -33,8 +32,6 @@ from nervix_ffi.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     import pandas
     import polars
     import pyarrow

@@ -11,19 +11,17 @@ from contextvars import Context, copy_context
 from functools import partial, wraps
 from itertools import count
 from threading import Thread
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
+from typing import Any, NoReturn, ParamSpec, TypeVar
 from weakref import WeakKeyDictionary, finalize, ref
 
 from nervix_ffi._native.call import Call, Pause, Wait
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
+from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import CData
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.wait import MAX_IDLE_CALLS
 from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi.errors import Error
-
-if TYPE_CHECKING:
-    from nervix_ffi._native.handle import Handle
 
 P = ParamSpec("P")
 T = TypeVar("T")

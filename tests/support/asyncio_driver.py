@@ -20,7 +20,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import aio
-from nervix_ffi._native.row_iterator import AsyncRowIterator
+from nervix_ffi.aio._concurrency import AsyncRowIterator
 from nervix_ffi.aio._stream import CallIterator
 from nervix_ffi.testing import _node
 from tests.support import TIMEOUT_S
