@@ -15,7 +15,8 @@ from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
-from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, command_error, read_outcome
+from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, command_error
+from nervix_ffi._results.outcome_reader import read_outcome
 from nervix_ffi._sync.concurrency import INTERRUPTIONS
 from nervix_ffi._util.callbacks import call_back, check_callback
 from nervix_ffi._util.pickling import Uncopyable, annotate

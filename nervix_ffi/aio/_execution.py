@@ -13,7 +13,8 @@ from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, command_error, read_outcome
+from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, command_error
+from nervix_ffi._results.outcome_reader import read_outcome
 from nervix_ffi._util.callbacks import call_back, check_callback
 from nervix_ffi._util.pickling import Uncopyable, annotate
 from nervix_ffi.aio._concurrency import INTERRUPTIONS
