@@ -249,15 +249,22 @@ def prepare_options(
     if (domain, transaction, reference, position, preview) == (None,) * 5:
         return NULL
     options = adopt(lib.nxx_prepare_options_new(), lib.nxx_prepare_options_free)
-    domain = None if domain is None else fold_name(domain, "domain")
-    for name, text in ("domain", domain), ("transaction", transaction), ("reference", reference):
-        if text is not None:
-            data = encode(text, f"the {name}")
-            check(getattr(lib, f"nxx_prepare_options_{name}")(options, data, len(data)))
+    if domain is not None:
+        data = encode(fold_name(domain, "domain"), "the domain")
+        check(lib.nxx_prepare_options_domain(options, data, len(data)))
+    if transaction is not None:
+        data = encode(transaction, "the transaction")
+        check(lib.nxx_prepare_options_transaction(options, data, len(data)))
+    if reference is not None:
+        data = encode(reference, "the reference")
+        check(lib.nxx_prepare_options_reference(options, data, len(data)))
     if position is not None:
         check(lib.nxx_prepare_options_position(options, position))
     if preview is not None:
         data = encode(preview.transaction, "the transaction")
-        digest = preview.digest, len(preview.digest)
-        check(lib.nxx_prepare_options_preview(options, data, len(data), preview.position, *digest))
+        check(
+            lib.nxx_prepare_options_preview(
+                options, data, len(data), preview.position, preview.digest, len(preview.digest)
+            )
+        )
     return options

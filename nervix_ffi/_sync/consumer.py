@@ -24,7 +24,8 @@ from nervix_ffi._native.wait import wait
 from nervix_ffi._sync.concurrency import call_handler, check_callback
 from nervix_ffi._sync.endpoint import Endpoint
 from nervix_ffi._sync.stream import CallIterator, Stream, receive
-from nervix_ffi._util.callbacks import FAILED_ATTEMPTS, CallbackKindError, count_failure
+from nervix_ffi._util.attempts import FAILED_ATTEMPTS
+from nervix_ffi._util.callbacks import CallbackKindError
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._util.times import Timestamp
@@ -187,12 +188,12 @@ class Consumer(Endpoint, Stream["Delivery"]):
         except Exception as error:
             if on_error == "raise":
                 raise
-            attempt = count_failure((self.domain, self.name, delivery.identity))
+            attempt = FAILED_ATTEMPTS.add((self.domain, self.name, delivery.identity))
             is_last = on_error == "reject" and attempt >= max_attempts
             delivery._settle_failure(error, attempt, reject=is_last)
         else:
             if FAILED_ATTEMPTS and delivery._may_ack:
-                FAILED_ATTEMPTS.pop((self.domain, self.name, delivery.identity), None)
+                FAILED_ATTEMPTS.discard((self.domain, self.name, delivery.identity))
 
     def _flush_acks(self, handle: Handle, timeout: float | None) -> None:
         """Wait for the pipelined acknowledgements, and log those that stay unconfirmed."""

@@ -1,17 +1,10 @@
-"""Checking that a user's callback really does its work, and counting a handler's failures."""
+"""Checks that a user's callback really does its work when it is called."""
 
 from __future__ import annotations
 
 import inspect
 import sys
-from collections import OrderedDict
-from collections.abc import Callable, Hashable
-
-MAX_COUNTED_BATCHES = 10_000
-
-#: Failed attempts by batch, which the protocol does not count. All consumers share it, because any
-#: may get the redelivery. It needs no lock, because a batch has only one current attempt.
-FAILED_ATTEMPTS: OrderedDict[Hashable, int] = OrderedDict()
+from collections.abc import Callable
 
 
 class CallbackKindError(TypeError):
@@ -57,11 +50,3 @@ def check_handled(result: object) -> None:
 def call_handler(handler: Callable[..., object], *arguments: object) -> None:
     """Run a callback whose return is taken as proof that its work is done."""
     check_handled(handler(*arguments))
-
-
-def count_failure(batch: Hashable) -> int:
-    """Return a batch's new total. Beyond the limit, forget the one that failed longest ago."""
-    count = FAILED_ATTEMPTS[batch] = FAILED_ATTEMPTS.pop(batch, 0) + 1
-    if len(FAILED_ATTEMPTS) > MAX_COUNTED_BATCHES:
-        FAILED_ATTEMPTS.popitem(last=False)
-    return count

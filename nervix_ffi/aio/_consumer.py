@@ -19,7 +19,8 @@ from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, encode
 from nervix_ffi._native.owner import Owner
-from nervix_ffi._util.callbacks import FAILED_ATTEMPTS, CallbackKindError, count_failure
+from nervix_ffi._util.attempts import FAILED_ATTEMPTS
+from nervix_ffi._util.callbacks import CallbackKindError
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._util.times import Timestamp
@@ -186,12 +187,12 @@ class Consumer(Endpoint, Stream["Delivery"]):
         except Exception as error:
             if on_error == "raise":
                 raise
-            attempt = count_failure((self.domain, self.name, delivery.identity))
+            attempt = FAILED_ATTEMPTS.add((self.domain, self.name, delivery.identity))
             is_last = on_error == "reject" and attempt >= max_attempts
             await delivery._settle_failure(error, attempt, reject=is_last)
         else:
             if FAILED_ATTEMPTS and delivery._may_ack:
-                FAILED_ATTEMPTS.pop((self.domain, self.name, delivery.identity), None)
+                FAILED_ATTEMPTS.discard((self.domain, self.name, delivery.identity))
 
     async def _flush_acks(self, handle: Handle, timeout: float | None) -> None:
         """Wait for the pipelined acknowledgements, and log those that stay unconfirmed."""

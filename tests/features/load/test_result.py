@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-from collections import OrderedDict
 from itertools import product
 
 import pytest
@@ -11,7 +10,7 @@ import pytest
 from nervix_ffi import InvalidArgumentError, LoadResult
 from nervix_ffi._load.result import LoadRecord
 from nervix_ffi._results.submission import SubmissionOutcome
-from nervix_ffi._util import callbacks
+from nervix_ffi._util.attempts import AttemptCounter
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.records import RowRange
 
@@ -49,7 +48,6 @@ def test_results_add_up_but_a_sum_cannot_be_resumed() -> None:
         LoadRecord(0, total, ())
 
 
-def test_attempt_counter_forgets_the_oldest_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(callbacks, "FAILED_ATTEMPTS", OrderedDict())
-    monkeypatch.setattr(callbacks, "MAX_COUNTED_BATCHES", 2)
-    assert [callbacks.count_failure(key) for key in "abacab"] == [1, 1, 2, 1, 3, 1]
+def test_attempt_counter_forgets_the_oldest_failure() -> None:
+    attempts = AttemptCounter(capacity=2)
+    assert [attempts.add(key) for key in "abacab"] == [1, 1, 2, 1, 3, 1]
