@@ -5,7 +5,7 @@ from nervix_ffi._data.fields import Level
 from nervix_ffi._load.result import RowRange
 from nervix_ffi._native.library import Library
 from nervix_ffi._native.log import Notice
-from nervix_ffi._plan.step import PlanStep
+from nervix_ffi._plan.outline import PlanStep
 from nervix_ffi._results.archives import (
     Backup,
     BackupDomain,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
 from nervix_ffi._data.validation import check_sizes
 from nervix_ffi._native.library import CData, ffi, lib
-from nervix_ffi._native.marshal import call_with_outputs, check, read_text
+from nervix_ffi._native.marshal import call_for_text, call_with_outputs, check, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
@@ -60,11 +60,9 @@ def convert_text(
 
 def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
     """Return the columns of the complete rows in a block, and how much was consumed."""
-    report = Owner("nxx_text", lib.nxx_text_free)
     with ffi.from_buffer("uint8_t[]", block) as data:
-        check(lib.nxx_infer_columns(data, len(block), *_encode(options), report.address))
-    columns: Report = json.loads(read_text(report))
-    return columns
+        text = call_for_text(lib.nxx_infer_columns, data, len(block), *_encode(options))
+    return dict(json.loads(text))
 
 
 def field_name(name: str) -> str:

@@ -8,13 +8,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from nervix_ffi._data.column_types import COLUMN_TYPES
-from nervix_ffi._data.models import (
-    Hint,
-    computed_hints,
-    excluded_names,
-    model_hints,
-    omissible_keys,
-)
+from nervix_ffi._data.models import Hint, omissible_keys, sent_hints
 from nervix_ffi._native.lexer import fold_name, tokenize
 from nervix_ffi._native.library import CData, ffi
 from nervix_ffi._native.marshal import NULL
@@ -174,9 +168,7 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
 def model_fields(model: type) -> tuple[Field, ...]:
     fields = []
     omissible = omissible_keys(model)
-    for name, hint in (model_hints(model) | computed_hints(model)).items():
-        if name in excluded_names(model):
-            continue
+    for name, hint in sent_hints(model).items():
         try:
             (field,) = FieldParser(f"value {_type_name(hint)}").parse()
         except ValueError as error:

@@ -199,14 +199,14 @@ def _resolve_annotations(model: Any) -> dict[str, Any]:
         return get_type_hints(type(model.__name__, (), namespace), include_extras=True)
 
 
-def computed_hints(model: Any) -> dict[str, Hint]:
-    """Return a pydantic model's computed fields, which are sent but never read."""
-    hints = {}
+def sent_hints(model: Any) -> dict[str, Hint]:
+    """Return the fields that a model sends. pydantic's computed ones are sent but never read."""
+    hints = model_hints(model)
     for name, info in _computed_fields(model).items():
         getter = getattr(info.wrapped_property, "fget", None) or info.wrapped_property.func
         annotations = get_type_hints(getter, include_extras=True)
         hints[name] = _parse_hint(annotations.get("return", info.return_type))
-    return hints
+    return {name: hint for name, hint in hints.items() if name not in excluded_names(model)}
 
 
 def omissible_keys(model: Any) -> set[str]:

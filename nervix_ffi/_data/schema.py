@@ -191,7 +191,6 @@ def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
 
 
 def read_schema(schema: CData, lib: Lib = lib) -> Schema:
-    """Copy a native schema."""
     branch = call_with_outputs(lib.nx_schema_branch, schema, out="text")
     fields = _read_fields(schema, Part.ROWS, lib)
     return Schema(fields, _read_fields(schema, Part.BRANCH_KEY, lib), branch and branch[0])

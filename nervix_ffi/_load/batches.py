@@ -10,22 +10,15 @@ from functools import partial
 from typing import Any
 
 from nervix_ffi._data.batch import Batch
-from nervix_ffi._data.convert import (
-    CoreOptions,
-    convert_arrow,
-    convert_text,
-    infer_columns,
-    relocate,
-)
+from nervix_ffi._data.convert import CoreOptions, convert_arrow, convert_text, relocate
 from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.packer import RowCopy, RowPacker
 from nervix_ffi._data.pandas import unwrap_frame
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._load.cursors import is_cursor, read_cursor
 from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options
 from nervix_ffi._load.paths import InputFile, find_files, is_file, is_pipe
 from nervix_ffi._load.result import LoadRecord
-from nervix_ffi._load.tables import is_table, read_table, read_table_file
+from nervix_ffi._load.tables import is_cursor, is_table, read_cursor, read_table, read_table_file
 from nervix_ffi._load.text import TextReader
 from nervix_ffi._native.marshal import BudgetError
 from nervix_ffi._results.submission import Grant
@@ -204,8 +197,7 @@ class Splitter:
                     pointer, report = reader.parse(convert, max_rows=limit, skip=skipped)
                     batch = Batch(self._schema, pointer)
                     if len(batch) == 1 and len(batch.ipc) > self._max_bytes:
-                        # Consume the header, so that the error has the row's own line.
-                        reader.advance(reader.parse(infer_columns, max_rows=0), 0)
+                        reader.skip_header()  # So that the error has the row's own line.
                         raise reader.error(self._too_large)
                 except DataError as error:
                     if skipped or (error.row == reader.row and not reader.can_skip_row()):

@@ -21,7 +21,7 @@ from urllib.parse import unquote_to_bytes
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._load.options import FORMATS
-from nervix_ffi._load.source import FileStart
+from nervix_ffi._load.result import FileStart
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
 COMPRESSIONS = {".gz": "gzip", ".zst": "zstd", ".zstd": "zstd"}

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from nervix_ffi._data.batch import Batch
-    from nervix_ffi._load.batches import Splitter
-    from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._load.batches import Splitter
+from nervix_ffi._native.deadline import Deadline
 
 
 class BatchReader:

@@ -1,4 +1,4 @@
-"""Reading Parquet, Arrow IPC and in-memory tables as pyarrow record batches."""
+"""Reading Parquet, Arrow IPC and tables as pyarrow record batches, and DB-API cursors as rows."""
 
 from __future__ import annotations
 
@@ -7,19 +7,22 @@ import os
 import shutil
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.arrow import import_pyarrow, is_arrow
+from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.validation import check_sizes, empty_batch, validate_batches
 from nervix_ffi._load.parquet import ParquetReader, check_int96
 from nervix_ffi._load.paths import InputFile, StreamView
-from nervix_ffi.errors import DataError
+from nervix_ffi.errors import DataError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from pyarrow import RecordBatch
 
+FETCH_ROWS = 1000
 _IPC_FILE_MAGIC = b"ARROW1"
 _IPC_STREAM_MARKER = b"\xff"
 
@@ -150,3 +153,24 @@ def _read_ipc_stream(stream: Any, name: str) -> Iterator[RecordBatch]:
         )
     if stream.read(1):
         raise EOFError("more data follows the end of the Arrow stream")
+
+
+def is_cursor(source: object) -> bool:
+    """Return whether ``read_cursor`` accepts the source."""
+    return callable(getattr(source, "fetchmany", None)) and hasattr(source, "description")
+
+
+def read_cursor(cursor: Any) -> Iterator[object]:
+    """Yield the remaining rows, with the names from the cursor's description."""
+    rows = cursor.fetchmany(FETCH_ROWS)  # A server-side cursor has no description until then.
+    if cursor.description is None:
+        raise InvalidArgumentError("the cursor has no result; execute a query first")
+    names = [column[0] for column in cursor.description]
+    for name, count in Counter(names).items():
+        if count > 1:
+            raise DataError("several columns have this name; rename them with AS", column=name)
+    while rows:
+        for row in rows:
+            is_named = not isinstance(row, (tuple, list)) and as_dict(row) is not None
+            yield row if is_named else dict(zip(names, row, strict=True))
+        rows = cursor.fetchmany(FETCH_ROWS)

@@ -106,6 +106,9 @@ class TextReader:
         self._needs_input = report["rows"] != max_rows
         self.done = self._needs_input and not self._options["partial"]
 
+    def skip_header(self) -> None:
+        self.advance(self.parse(infer_columns, max_rows=0), 0)
+
     def can_skip_row(self) -> bool:
         """Return whether the end of the next row can be found."""
         try:

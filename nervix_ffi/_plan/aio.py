@@ -15,8 +15,7 @@ from nervix_ffi._native.lexer import identifier
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.partial import reported
-from nervix_ffi._plan.outline import Outline, Stage, group_stages
-from nervix_ffi._plan.step import ACTIONS, PlanStep, compare_fields
+from nervix_ffi._plan.outline import ACTIONS, Outline, PlanStep, Stage, compare_fields, group_stages
 from nervix_ffi._plexus.statements import BOUNDARIES, Statement, naming_file
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._util.pickling import Uncopyable
@@ -175,21 +174,13 @@ class Plan(Uncopyable):
         status = await self._domain_status(deadline)
         await self._predict(dict(status), deadline)
         checkable = self._select_checkable(status)
-        reports = []
-        for stages in checkable.values():
-            # A stage builds on the earlier ones, so they are checked in one transaction.
-            transaction = await self._begin(stages[0], deadline)
-            for stage in stages:
-                await self._append(transaction, stage, deadline)
-                report = await self._inspect(transaction, deadline)
-            reports.append(report.message)
+        # A stage builds on the earlier ones, so they are checked in one transaction.
+        reports = [await self._begin(stages, deadline) for stages in checkable.values()]
         self.report = "\n".join(reports)
         first = next((stage for stage in self._stages if stage.transactional), None)
         if first is not None and first.domain in checkable:
             if list(checkable.values()) != [[first]]:
-                transaction = await self._begin(first, deadline)
-                await self._append(transaction, first, deadline)
-                await self._inspect(transaction, deadline)
+                await self._begin([first], deadline)
             self._prepared = first
 
     async def _predict(self, status: dict[str, str], deadline: Deadline) -> None:
@@ -284,13 +275,17 @@ class Plan(Uncopyable):
         domains = await self._session.domains(timeout=deadline.remaining(), cancel=deadline.cancel)
         return {domain.name: domain.status for domain in domains}
 
-    async def _begin(self, stage: Stage, deadline: Deadline) -> Transaction:
+    async def _begin(self, stages: list[Stage], deadline: Deadline) -> str:
+        """Replace the plan's transaction with one that holds the stages, and return its report."""
         assert self._plan_session is not None
         if self._transaction is not None and not self._transaction.finished:
             await self._transaction.revert(timeout=deadline.remaining(), cancel=deadline.cancel)
-        self._transaction = self._plan_session.transaction(stage.domain)
+        self._transaction = self._plan_session.transaction(stages[0].domain)
         await self._transaction.begin(timeout=deadline.remaining(), cancel=deadline.cancel)
-        return self._transaction
+        for stage in stages:
+            await self._append(self._transaction, stage, deadline)
+            report = await self._inspect(self._transaction, deadline)
+        return report.message
 
     async def _append(self, transaction: Transaction, stage: Stage, deadline: Deadline) -> None:
         for position, statement in enumerate(stage.statements):
@@ -380,12 +375,12 @@ class Plan(Uncopyable):
             )
 
     async def _commit(self, stage: Stage, deadline: Deadline) -> Outcome:
+        if stage is not self._prepared:
+            await self._begin([stage], deadline)
         transaction = self._transaction
-        if transaction is None or stage is not self._prepared:
-            transaction = await self._begin(stage, deadline)
-            await self._append(transaction, stage, deadline)
-            await self._inspect(transaction, deadline)
-        elif self.applied:  # The script's own STOP, START or UPLOAD made the preview stale.
+        assert transaction is not None
+        # The script's own STOP, START or UPLOAD has made a prepared stage's preview stale.
+        if stage is self._prepared and self.applied:
             await self._inspect(transaction, deadline)
         steps = self._steps[stage]
         count = None

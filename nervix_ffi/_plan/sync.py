@@ -16,8 +16,7 @@ from nervix_ffi._native.lexer import identifier
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.partial import reported
-from nervix_ffi._plan.outline import Outline, Stage, group_stages
-from nervix_ffi._plan.step import ACTIONS, PlanStep, compare_fields
+from nervix_ffi._plan.outline import ACTIONS, Outline, PlanStep, Stage, compare_fields, group_stages
 from nervix_ffi._plexus.statements import BOUNDARIES, Statement, naming_file
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._sync.concurrency import call_back, check_callback
@@ -176,21 +175,13 @@ class Plan(Uncopyable):
         status = self._domain_status(deadline)
         self._predict(dict(status), deadline)
         checkable = self._select_checkable(status)
-        reports = []
-        for stages in checkable.values():
-            # A stage builds on the earlier ones, so they are checked in one transaction.
-            transaction = self._begin(stages[0], deadline)
-            for stage in stages:
-                self._append(transaction, stage, deadline)
-                report = self._inspect(transaction, deadline)
-            reports.append(report.message)
+        # A stage builds on the earlier ones, so they are checked in one transaction.
+        reports = [self._begin(stages, deadline) for stages in checkable.values()]
         self.report = "\n".join(reports)
         first = next((stage for stage in self._stages if stage.transactional), None)
         if first is not None and first.domain in checkable:
             if list(checkable.values()) != [[first]]:
-                transaction = self._begin(first, deadline)
-                self._append(transaction, first, deadline)
-                self._inspect(transaction, deadline)
+                self._begin([first], deadline)
             self._prepared = first
 
     def _predict(self, status: dict[str, str], deadline: Deadline) -> None:
@@ -285,13 +276,17 @@ class Plan(Uncopyable):
         domains = self._session.domains(timeout=deadline.remaining(), cancel=deadline.cancel)
         return {domain.name: domain.status for domain in domains}
 
-    def _begin(self, stage: Stage, deadline: Deadline) -> Transaction:
+    def _begin(self, stages: list[Stage], deadline: Deadline) -> str:
+        """Replace the plan's transaction with one that holds the stages, and return its report."""
         assert self._plan_session is not None
         if self._transaction is not None and not self._transaction.finished:
             self._transaction.revert(timeout=deadline.remaining(), cancel=deadline.cancel)
-        self._transaction = self._plan_session.transaction(stage.domain)
+        self._transaction = self._plan_session.transaction(stages[0].domain)
         self._transaction.begin(timeout=deadline.remaining(), cancel=deadline.cancel)
-        return self._transaction
+        for stage in stages:
+            self._append(self._transaction, stage, deadline)
+            report = self._inspect(self._transaction, deadline)
+        return report.message
 
     def _append(self, transaction: Transaction, stage: Stage, deadline: Deadline) -> None:
         for position, statement in enumerate(stage.statements):
@@ -381,12 +376,12 @@ class Plan(Uncopyable):
             )
 
     def _commit(self, stage: Stage, deadline: Deadline) -> Outcome:
+        if stage is not self._prepared:
+            self._begin([stage], deadline)
         transaction = self._transaction
-        if transaction is None or stage is not self._prepared:
-            transaction = self._begin(stage, deadline)
-            self._append(transaction, stage, deadline)
-            self._inspect(transaction, deadline)
-        elif self.applied:  # The script's own STOP, START or UPLOAD made the preview stale.
+        assert transaction is not None
+        # The script's own STOP, START or UPLOAD has made a prepared stage's preview stale.
+        if stage is self._prepared and self.applied:
             self._inspect(transaction, deadline)
         steps = self._steps[stage]
         count = None

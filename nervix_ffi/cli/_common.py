@@ -67,7 +67,6 @@ def fail(message: str, status: int) -> NoReturn:
 
 
 def exit_status(error: errors.Error) -> int:
-    """Return the exit status for an error."""
     if isinstance(error, errors.ConnectError):
         return UNREACHABLE
     if isinstance(error, errors.BatchFailed):

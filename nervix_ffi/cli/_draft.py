@@ -12,8 +12,8 @@ from nervix_ffi._data.convert import field_name
 from nervix_ffi._load.options import ReadOptions
 from nervix_ffi._load.paths import COMPRESSIONS
 from nervix_ffi.cli._inference import draft_schema
+from nervix_ffi.cli._load import with_read_options
 from nervix_ffi.cli._output import print_status
-from nervix_ffi.cli._read_options import with_read_options
 
 _GRAPH = """\
 CREATE UNPACED DOMAIN {relay};

@@ -108,8 +108,7 @@ class FileWriter:
         # Cleared first, so that a failed write is not repeated on exit.
         group = self._group
         self._group = []
-        self._group_rows = 0
-        self._group_bytes = 0
+        self._group_rows = self._group_bytes = 0
         if group:
             table = pyarrow.Table.from_batches(group).combine_chunks()
             if table.schema != self._schema:

@@ -1,11 +1,11 @@
-"""``nervix load``: send files to an ingestor."""
+"""``nervix load``: send files to an ingestor. ``draft`` shares its options for reading them."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,16 +13,78 @@ import click
 from rich.progress import BarColumn, Progress, ProgressColumn, Task, TextColumn
 from rich.text import Text
 
-from nervix_ffi import DataError, LoadResult, ReadOptions
-from nervix_ffi._load.options import UNITS
+from nervix_ffi import DataError, InvalidArgumentError, LoadResult, ReadOptions
+from nervix_ffi._load.options import FORMATS, UNITS, to_core_options
 from nervix_ffi._load.paths import find_files
 from nervix_ffi._util.text import printable
 from nervix_ffi.cli._common import FAILED, UNKNOWN, open_session, with_common_options
 from nervix_ffi.cli._output import err, out, pluralize, print_json, print_status
-from nervix_ffi.cli._read_options import with_read_options
 
 #: After this long without an outcome, the progress bar suggests a cause.
 STALL_TIMEOUT_S = 5
+
+_READ_OPTIONS = (
+    click.option("-f", "--format", type=click.Choice(FORMATS), help="Override the file suffix."),
+    click.option("--encoding", metavar="NAME", help="The text encoding. UTF-8 by default."),
+    click.option(
+        "--skip-lines",
+        type=click.IntRange(0),
+        metavar="N",
+        help="Ignore the first N lines of each text file, such as a title above the header.",
+    ),
+    click.option(
+        "--columns", metavar="A,B,...", help="The column names of CSV files that have no header."
+    ),
+    click.option("--delimiter", metavar="CHAR", help="The CSV delimiter. Write a tab as '\\t'."),
+    click.option(
+        "--quote", metavar="CHAR", help="The CSV quote, or none if cells are never quoted."
+    ),
+    click.option(
+        "--null",
+        "null_values",
+        metavar="TEXT",
+        multiple=True,
+        help="A CSV cell that means null. Repeatable. The empty cell by default.",
+    ),
+    click.option(
+        "--timezone", metavar="ZONE", help="The zone of timestamps that have none. UTC by default."
+    ),
+    click.option(
+        "--rename", metavar="COLUMN=FIELD", multiple=True, help="Rename a column. Repeatable."
+    ),
+)
+
+
+def with_read_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the parsing options to a command. It receives all its ``ReadOptions`` as ``options``."""
+
+    @wraps(function)
+    def command(*arguments: Any, **values: Any) -> Any:
+        quote = values.pop("quote")
+        options: Any = {
+            name: values.pop(name, None) or None for name in ReadOptions.__annotations__
+        }
+        if quote is None:
+            del options["quote"]
+        else:
+            options["quote"] = None if quote.lower() == "none" else quote
+        if options["columns"]:
+            options["columns"] = [name.strip() for name in options["columns"].split(",")]
+        pairs = options["rename"] or ()
+        if not all("=" in pair for pair in pairs):
+            raise click.UsageError("Write --rename as COLUMN=FIELD.")
+        options["rename"] = dict(pair.rsplit("=", 1) for pair in pairs)
+        if options["delimiter"] == "\\t":
+            options["delimiter"] = "\t"
+        try:
+            to_core_options(options)
+        except InvalidArgumentError as error:
+            raise click.UsageError(str(error)) from None
+        return function(*arguments, options=options, **values)
+
+    for option in reversed(_READ_OPTIONS):
+        command = option(command)
+    return command
 
 
 class _Speed(ProgressColumn):

@@ -48,7 +48,6 @@ _KEY = re.compile(r" (\w+)=")
 
 
 def print_status(message: str, style: str = "") -> None:
-    """Print a status message."""
     err.print(safe_text(message, style))
 
 
@@ -93,9 +92,12 @@ def parse_listing(message: str) -> list[dict[str, str]]:
     return []
 
 
-def show_outcome(outcome: Outcome) -> None:
+def show_outcome(outcome: Outcome, *, as_json: bool = False) -> None:
     """Print a redacted reply. In a terminal, a listing that fits becomes a table."""
     message = redact(outcome.message)
+    if as_json:
+        print_json({"line": outcome.line, "message": message, "rows": parse_listing(message)})
+        return
     if out.is_terminal and (rows := parse_listing(message)):
         names = list(dict.fromkeys(name for row in rows for name in row))
         cells = [[row.get(name, "") for name in names] for row in rows]
@@ -109,7 +111,6 @@ def show_outcome(outcome: Outcome) -> None:
 def make_table(
     names: Sequence[str], rows: Iterable[Sequence[Any]], *, header: bool = True
 ) -> Table:
-    """Build a borderless table."""
     table = Table(
         box=None, show_header=header, header_style="bold", pad_edge=False, padding=(0, 3, 0, 0)
     )

@@ -6,24 +6,18 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import click
 
-from nervix_ffi import InvalidArgumentError, Outcome, Plan
+from nervix_ffi import InvalidArgumentError, Plan
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import Statement, find_unfinished_begin, split_script
 from nervix_ffi.cli._common import FAILED, fail, open_session, with_common_options
-from nervix_ffi.cli._output import (
-    out,
-    parse_listing,
-    print_json,
-    print_status,
-    safe_text,
-    show_outcome,
-)
+from nervix_ffi.cli._output import out, print_json, print_status, safe_text, show_outcome
 from nervix_ffi.cli._resume import prepare, resumable
 
 _files = click.argument(
@@ -49,17 +43,12 @@ def run_script(statements: list[Statement], json: bool, reference: str | None = 
         )
     if reference is not None and len(statements) != 1:
         raise click.UsageError("--reference needs exactly the statement that was interrupted.")
-    report = _print_outcome if json else show_outcome
+    report = partial(show_outcome, as_json=json)
     with open_session(needs_domain=False) as session, resumable(session):
         if reference is None:
             run_statements(session, statements, None, None, report)
         else:
             report(prepare(session, statements[0].text, reference).run())
-
-
-def _print_outcome(outcome: Outcome) -> None:
-    message = redact(outcome.message)
-    print_json({"line": outcome.line, "message": message, "rows": parse_listing(message)})
 
 
 @click.command()
@@ -139,4 +128,4 @@ def apply(files: tuple[Any, ...], yes: bool, report: bool, json: bool) -> None:
             click.confirm("Apply this?", abort=True, err=True)
         elif drops and not yes:
             fail("\n".join(("Nothing was changed. Pass --yes to confirm:", *drops)), FAILED)
-        changes.apply(on_outcome=_print_outcome if json else show_outcome)
+        changes.apply(on_outcome=partial(show_outcome, as_json=json))

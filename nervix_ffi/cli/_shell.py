@@ -23,7 +23,7 @@ from nervix_ffi._native.lexer import identifier, redact, tokenize
 from nervix_ffi._native.marshal import require
 from nervix_ffi._plan.sync import run_statements
 from nervix_ffi._plexus.statements import split_script
-from nervix_ffi._results.graph import Graph, keywords_for
+from nervix_ffi._results.graph import keywords_for
 from nervix_ffi._sync.subscription import Subscription
 from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
@@ -225,7 +225,8 @@ class Shell:
 
     def _describe(self, name: str) -> None:
         name = name.lower()
-        entities = self._read_graph().entities
+        self._require_domain()
+        entities = self._session.graph().entities
         if not name:
             out.print(make_table(["name", "kind"], entities))
         elif name not in dict(entities):
@@ -244,11 +245,8 @@ class Shell:
                 show_outcome(outcome)
 
     def _draw(self, _: str) -> None:
-        out.print(render_tree(self._read_graph()))
-
-    def _read_graph(self) -> Graph:
         self._require_domain()
-        return self._session.graph()
+        out.print(render_tree(self._session.graph()))
 
     def _require_domain(self) -> None:
         if self._session.domain is None:
@@ -296,7 +294,6 @@ def _show_rows(subscription: Subscription) -> None:
 
 
 def shell() -> None:
-    """Connect and run the shell."""
     require("nxx_session_status", "the interactive shell")
     with open_session(needs_domain=False) as session:
         greeting = f"{session.server}. Statements end with a semicolon. Type \\? for help."

@@ -73,7 +73,6 @@ class Screen:
         self._pending.append((rows, len(rows) if limit is None else min(limit, len(rows))))
 
     def flush(self) -> None:
-        """Draw the queued rows."""
         lines: list[bytes] = []
         room = max(1, out.height - 3)
         total = sum(count for _, count in self._pending)

@@ -1,4 +1,4 @@
-"""ProbeSettings and assertions shared by the probes."""
+"""Settings and assertions shared by the probes."""
 
 from __future__ import annotations
 

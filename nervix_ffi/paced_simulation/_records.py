@@ -46,7 +46,6 @@ class Reading:
     stamp: str
 
     def row(self) -> dict[str, Any]:
-        """Return the reading as a row for the ingestor."""
         names = ("reading_id", "sensor", "tick", "value", "occurred_at")
         return {name: getattr(self, name) for name in names}
 

@@ -109,8 +109,6 @@ class Submitted:
 
 
 class Simulation:
-    """One run of the driver."""
-
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         #: The limit for a request, which must outlast an outage that --deadline tolerates.

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import astuple, dataclass, field
-from enum import Enum, auto
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from nervix_ffi import DataError, RowCounts
 
@@ -60,16 +59,10 @@ class SupersededError(Exception):
     """The write has ended, or Ray has started another attempt of the task."""
 
 
-class _Stage(Enum):
-    SENDING = auto()
-    SAVING = auto()
-    REPORTED = auto()
-
-
 @dataclass
 class _Slice:
     digest: bytes
-    stage: _Stage
+    stage: Literal["sending", "saving", "reported"]
     counts: RowCounts
     saved: int = 0
 
@@ -125,7 +118,6 @@ class SliceLedger:
         self._writes: dict[str, _Write] = {}
 
     def open(self, write: str) -> None:
-        """Start a write."""
         self._writes[write] = _Write()
 
     def begin(self, attempt: Attempt) -> RowCounts | None:
@@ -147,7 +139,7 @@ class SliceLedger:
             del task.slices[index:]
             write.forget_files(attempt.task, index)
             write.add_reason("Ray retried a task, which then yielded other rows")
-        elif earlier is not None and earlier.stage is _Stage.REPORTED:
+        elif earlier is not None and earlier.stage == "reported":
             return Claim(done=True)
         discarded = range(index, task.files_end)
         task.files_end = max(task.files_end, index + 1)
@@ -155,10 +147,10 @@ class SliceLedger:
         if not in_doubt and earlier is not None and earlier.counts.unknown:
             in_doubt = True
             write.add_reason("a worker died while it was sending")
-        stage = _Stage.SAVING if write.stopped else _Stage.SENDING
         unsent = write.stopped and not in_doubt
         counts = RowCounts(not_admitted=rows) if unsent else RowCounts(unknown=rows)
-        task.slices[index : index + 1] = [_Slice(digest, stage, counts)]
+        part = _Slice(digest, "saving" if write.stopped else "sending", counts)
+        task.slices[index : index + 1] = [part]
         return Claim(False, in_doubt, write.stopped, discarded)
 
     def report(self, attempt: Attempt, index: int, report: Report) -> None:
@@ -167,7 +159,7 @@ class SliceLedger:
         task = self._find_task(attempt)
         task.files_end = index + 1
         part = task.slices[index]
-        part.stage = _Stage.REPORTED
+        part.stage = "reported"
         part.counts = report.counts
         part.saved = _count_left(report.counts) if report.saved else 0
         for reason in report.reasons:
@@ -177,7 +169,6 @@ class SliceLedger:
             self.stop(attempt.write, report.error)
 
     def finish(self, attempt: Attempt) -> RowCounts:
-        """Mark a task as finished, and return its counts."""
         task = self._find_task(attempt)
         task.finished = True
         return task.counts()
@@ -195,7 +186,7 @@ class SliceLedger:
     def is_sending(self, write: str) -> bool:
         """Return whether a slice that may be sent has not been reported."""
         tasks = self._writes.get(write, _Write()).tasks.values()
-        return any(part.stage is _Stage.SENDING for task in tasks for part in task.slices)
+        return any(part.stage == "sending" for task in tasks for part in task.slices)
 
     def close(self, write: str) -> Summary:
         """End a write. Its tasks can claim nothing more."""

@@ -14,22 +14,8 @@ import pyarrow
 import ray
 from ray.data import Datasink
 
-from nervix_ffi import (
-    ConnectError,
-    DataError,
-    DeadlineError,
-    Error,
-    LoadResult,
-    Producer,
-    ReadOptions,
-    RejectedError,
-    ReopenRequiredError,
-    RowCounts,
-    Schema,
-    Session,
-    TransportError,
-    connect,
-)
+import nervix_ffi
+from nervix_ffi import DataError, Error, LoadResult, Producer, RowCounts, Schema, Session, errors
 from nervix_ffi.enums import OpenRefusal
 from nervix_ffi.ray._ledger import Attempt, Claim, Report
 from nervix_ffi.ray._slices import RowStore, hash_slice, iter_slices
@@ -51,11 +37,11 @@ class RowsLeftError(Exception):
 
 
 def _is_temporary(error: Error) -> bool:
-    if isinstance(error, ConnectError):
+    if isinstance(error, errors.ConnectError):
         return not error.unauthenticated
-    if isinstance(error, RejectedError):
+    if isinstance(error, errors.RejectedError):
         return error.refusal in _TEMPORARY_REFUSALS
-    return isinstance(error, (DeadlineError, TransportError))
+    return isinstance(error, (errors.DeadlineError, errors.TransportError))
 
 
 @dataclass(frozen=True)
@@ -77,18 +63,13 @@ class RoamingProducer:
         self._target = target
         self._turn = turn
         self._session: Session | None = None
-        self._producer: Producer | None = None
-
-    @property
-    def is_open(self) -> bool:
-        """Whether there is a producer."""
-        return self._producer is not None
+        self.producer: Producer | None = None
 
     def open(self, is_stopped: Callable[[], bool] = lambda: False) -> Producer:
         """Return the producer, after opening it if necessary."""
         end = time.monotonic() + self._target.open_timeout
         backoff = _MIN_BACKOFF_S
-        while self._producer is None:
+        while self.producer is None:
             try:
                 self._open_once(min(_ATTEMPT_TIMEOUT_S, max(1.0, end - time.monotonic())))
             except Error as error:
@@ -98,7 +79,7 @@ class RoamingProducer:
                     raise
                 time.sleep(min(random.uniform(backoff / 2, backoff), remaining))
                 backoff = min(2 * backoff, _MAX_BACKOFF_S)
-        return self._producer
+        return self.producer
 
     def _open_once(self, timeout: float) -> None:
         target = self._target
@@ -106,8 +87,8 @@ class RoamingProducer:
         first = self._turn % len(servers)
         self._turn += 1
         options = {**target.connect_options, "server": servers[first:] + servers[:first]}
-        self._session = connect(**options, timeout=timeout)
-        self._producer = self._session.open_producer(
+        self._session = nervix_ffi.connect(**options, timeout=timeout)
+        self.producer = self._session.open_producer(
             target.ingestor,
             target.fields,
             credit_bytes=target.credit_bytes,
@@ -117,12 +98,12 @@ class RoamingProducer:
 
     def close(self) -> None:
         """Release the credit. Every row is already accounted for."""
-        if self._producer is not None:
+        if self.producer is not None:
             with suppress(Error):
-                self._producer.close(timeout=_MAX_BACKOFF_S)
+                self.producer.close(timeout=_MAX_BACKOFF_S)
         if self._session is not None:
             self._session.close()
-        self._producer = None
+        self.producer = None
         self._session = None
 
 
@@ -143,7 +124,7 @@ class Sink(Datasink[None]):
     idempotent: bool
     checkpointed: bool
     store: RowStore | None
-    read_options: ReadOptions
+    read_options: nervix_ffi.ReadOptions
 
     def get_name(self) -> str:
         """Return the name in Ray's logs and progress bars."""
@@ -154,7 +135,11 @@ class Sink(Datasink[None]):
         attempt = Attempt(self.write_id, ctx.task_idx, uuid.uuid4().hex)
         counts = ray.get(self.ledger.begin.remote(attempt))
         if counts is None:
-            self._check_store()
+            try:
+                if self.store is not None:
+                    self.store.check_writable()
+            except OSError as error:
+                self._abort(error)
             with closing(RoamingProducer(self.target, attempt.task)) as sender:
                 for index, table in enumerate(iter_slices(blocks, self.target.credit_bytes)):
                     self._write_slice(attempt, index, table, sender)
@@ -162,19 +147,11 @@ class Sink(Datasink[None]):
         if self.checkpointed and counts != RowCounts(counts.completed):
             self._abort()
 
-    def _check_store(self) -> None:
-        try:
-            if self.store is not None:
-                self.store.check_writable()
-        except OSError as error:
-            self._stop(error)
-            self._abort()
-
     def _write_slice(
         self, attempt: Attempt, index: int, table: pyarrow.Table, sender: RoamingProducer
     ) -> None:
         try:  # Before the claim, so that a death meanwhile costs nothing.
-            if not (sender.is_open or self._is_stopped()):
+            if sender.producer is None and not self._is_stopped():
                 sender.open(self._is_stopped)
         except Error as refusal:
             self._stop(refusal)
@@ -182,8 +159,8 @@ class Sink(Datasink[None]):
         claim: Claim = ray.get(self.ledger.claim.remote(attempt, index, digest, len(table)))
         if claim.done:
             return
-        for stale in claim.discarded:
-            if self.store is not None:
+        if self.store is not None:
+            for stale in claim.discarded:
                 self.store.remove(_file_name(attempt, stale))
         result = LoadResult()
         error: Error | None = None
@@ -193,11 +170,8 @@ class Sink(Datasink[None]):
         counts = RowCounts(
             result.counts.completed, **{status: sum(map(len, left[status])) for status in left}
         )
-        outcomes = [
-            rows.outcome
-            for rows in result.failed_ranges + result.unknown_ranges + result.not_admitted_ranges
-        ]
-        reasons = [str(outcomes[0])] if outcomes and outcomes[0] and not error else []
+        incomplete = result.failed_ranges + result.unknown_ranges + result.not_admitted_ranges
+        reasons = [str(rows.outcome) for rows in incomplete[:1] if rows.outcome and not error]
         try:
             error = self._save(table, left, _file_name(attempt, index), error)
             report = Report(counts, self.store is not None, error, reasons)
@@ -229,7 +203,7 @@ class Sink(Datasink[None]):
                 )
             except Error as error:
                 result = result if error.load_result is None else error.load_result
-                if not (_is_temporary(error) or isinstance(error, ReopenRequiredError)):
+                if not (_is_temporary(error) or isinstance(error, errors.ReopenRequiredError)):
                     return result, error
                 failure = error
                 sender.close()
@@ -262,8 +236,8 @@ class Sink(Datasink[None]):
     def _stop(self, error: BaseException | None = None) -> None:
         ray.get(self.ledger.stop.remote(self.write_id, error))
 
-    def _abort(self) -> None:
-        self._stop()
+    def _abort(self, error: BaseException | None = None) -> None:
+        self._stop(error)
         drain(self.ledger, self.write_id)
         raise RowsLeftError("not every row was completed; nervix_ffi.ray.write reports why")
 

@@ -124,7 +124,6 @@ class RowStore:
         return f"{self.path}/{file}"
 
     def remove(self, name: str) -> None:
-        """Delete the files of that name."""
         for status in STATUSES:
             with suppress(FileNotFoundError):
                 self._filesystem.delete_file(f"{self._root}/{status}/{name}.parquet")

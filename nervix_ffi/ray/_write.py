@@ -215,7 +215,7 @@ def _conclude(sink: Sink, ended_by: BaseException | None) -> RowCounts:
     reasons = [*filter(None, map(_describe, errors)), *reasons]
     path = None if sink.store is None else sink.store.path
     if path is not None and unsaved:
-        reasons = [*reasons, f"{unsaved} of the rows that were not completed could not be saved"]
+        reasons.append(f"{unsaved} of the rows that were not completed could not be saved")
     incomplete = WriteIncomplete(counts, "; ".join(reasons), ended_by is not None, path)
     for interruption in (ended_by, late):
         if interruption is not None and not isinstance(interruption, Exception):

@@ -9,13 +9,8 @@ from itertools import groupby, pairwise
 from pathlib import Path
 
 from nervix_ffi._plan.outline import PROCESSORS, WIRE_SCHEMAS, Head, Outline, Stage, group_stages
-from nervix_ffi._plexus.statements import (
-    Statement,
-    bind_params,
-    is_script,
-    read_script,
-    split_script,
-)
+from nervix_ffi._plexus.literals import format_literal
+from nervix_ffi._plexus.statements import Statement, is_script, read_script, split_script
 from nervix_ffi.errors import InvalidArgumentError
 
 #: The domain of a graph that names none.
@@ -174,7 +169,7 @@ class IsolatedGraph:
         sibling = Path(self.file).parent / path
         if path.exists() or not sibling.exists():
             return outline.text
-        return outline.replace(index, bind_params("$1", [str(sibling)]))
+        return outline.replace(index, format_literal(str(sibling)))
 
     def _add_models(self, stage: Stage) -> None:
         domain = self.select_domain()

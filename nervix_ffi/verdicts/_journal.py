@@ -13,16 +13,10 @@ from functools import partial
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
-from nervix_ffi import BatchData, Producer, Session, Statement, Timestamp, library
+from nervix_ffi import BatchData, Error, Producer, Session, Statement, Timestamp, library
 from nervix_ffi._util import call_handler, check_callback, printable_text
 from nervix_ffi.enums import EndpointState
-from nervix_ffi.errors import (
-    ClosedError,
-    DeadlineError,
-    Error,
-    InvalidArgumentError,
-    UnsupportedError,
-)
+from nervix_ffi.errors import ClosedError, DeadlineError, InvalidArgumentError, UnsupportedError
 from nervix_ffi.verdicts._sender import IN_FLIGHT, Sender, is_usable, logger, name_destination
 from nervix_ffi.verdicts._store import POLL_S, UNFINISHED, Countdown, JournalFile, Record
 
@@ -298,19 +292,9 @@ class WriteJournal:
             raise ClosedError("the producer is closed; open a new one")
         with suppress(DeadlineError):  # With reopen=True, the batch waits in the journal.
             producer.ensure_open(timeout=0)
-        write = Write(self, uuid.uuid4().hex)
         ends = None if expires_at is None else _to_nanoseconds(expires_at)
-        destination = self._add(
-            write, producer, kind=kind, note=note, data=data, idempotent=idempotent, expires_at=ends
-        )
-        self._file.until(
-            lambda: (
-                write.batch_id not in self._sender.unsent
-                or not self._can_send(producer, destination)
-            ),
-            countdown.remaining(),
-        )
-        return write
+        columns = {"kind": kind, "note": note, "data": data, "idempotent": idempotent}
+        return self._add(uuid.uuid4().hex, producer, countdown, expires_at=ends, **columns)
 
     def execute(
         self,
@@ -352,35 +336,33 @@ class WriteJournal:
             raise InvalidArgumentError(
                 "a journal takes plain commands, one at a time; use session.execute for this"
             )
-        write = Write(self, execution.reference)
-        destination = self._add(
-            write, session, kind=kind, note=note, data=execution.query, idempotent=False
-        )
-        self._file.until(
-            lambda: (
-                not self._can_send(session, destination)
-                or destination in self._sender.stalled
-                or write._is_settled()
-            ),
-            countdown.remaining(),
-        )
-        return write
+        columns = {"kind": kind, "note": note, "data": execution.query, "idempotent": False}
+        return self._add(execution.reference, session, countdown, **columns)
 
-    def _add(self, write: Write, target: Producer | Session, **columns: object) -> str:
-        """Record a write, and return its destination."""
+    def _add(
+        self, batch_id: str, target: Producer | Session, countdown: Countdown, **columns: object
+    ) -> Write:
+        """Record a write. Wait until a batch is sent or a command settled, unless it is held up."""
+        write = Write(self, batch_id)
         destination = name_destination(target)
+
+        def may_return() -> bool:
+            if self._file.closing or not is_usable(target, destination):
+                return True
+            if isinstance(target, Producer):
+                return batch_id not in self._sender.unsent
+            return destination in self._sender.stalled or write._is_settled()
+
         # The insert comes last: from then on, the write needs nothing from the calling thread.
         self._sender.targets[destination] = target
-        self._sender.unsent[write.batch_id] = target
+        self._sender.unsent[batch_id] = target
         try:
-            self._file.add(batch_id=write.batch_id, destination=destination, **columns)
+            self._file.add(batch_id=batch_id, destination=destination, **columns)
         except Error:
-            self._sender.unsent.pop(write.batch_id, None)
+            self._sender.unsent.pop(batch_id, None)
             raise
-        return destination
-
-    def _can_send(self, target: Producer | Session, destination: str) -> bool:
-        return not self._file.closing and is_usable(target, destination)
+        self._file.until(may_return, countdown.remaining())
+        return write
 
     def resume(self, target: Producer | Session) -> None:
         """Start sending the pending writes of a destination.

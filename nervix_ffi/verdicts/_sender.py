@@ -23,14 +23,8 @@ from nervix_ffi import (
     Selector,
     Session,
     SubmissionOutcome,
+    enums,
     errors,
-)
-from nervix_ffi.enums import (
-    Admission,
-    Disposition,
-    EndpointState,
-    SubmissionRefusal,
-    SubmissionResult,
 )
 from nervix_ffi.verdicts._store import POLL_S, JournalFile, Record
 
@@ -101,8 +95,6 @@ def classify_mutation_error(code: str) -> str:
 
 
 class _Result(NamedTuple):
-    """The result of one attempt."""
-
     code: str
     reason: str
 
@@ -339,7 +331,8 @@ def is_usable(target: Producer | Session, destination: str) -> bool:
     """Return whether ``target`` can send a write to ``destination`` now."""
     with suppress(errors.ClosedError):  # Another thread may close it at any point.
         if isinstance(target, Producer):
-            return target.state == EndpointState.ACTIVE and target.admission == Admission.OPEN
+            is_active = target.state == enums.EndpointState.ACTIVE
+            return is_active and target.admission == enums.Admission.OPEN
         return not target.closed and name_destination(target) == destination
     return False
 
@@ -347,11 +340,11 @@ def is_usable(target: Producer | Session, destination: str) -> bool:
 def _classify_batch(outcome: SubmissionOutcome) -> _Result:
     if outcome.malformed:
         return _Result("malformed_request", str(outcome))
-    if isinstance(outcome.refusal, SubmissionRefusal):
+    if isinstance(outcome.refusal, enums.SubmissionRefusal):
         return _Result(outcome.refusal.name.lower(), str(outcome))
     codes: dict[int, str] = {
-        SubmissionResult.COMPLETED: "accepted",
-        SubmissionResult.PROCESSING_FAILED: "processing_failed",
+        enums.SubmissionResult.COMPLETED: "accepted",
+        enums.SubmissionResult.PROCESSING_FAILED: "processing_failed",
     }
     return _Result(codes.get(outcome.result, "outcome_unknown"), str(outcome))
 
@@ -367,7 +360,7 @@ def _classify_command(record: Record, outcome: Outcome | errors.Error) -> _Resul
         }
         return _Result(codes.get(type(outcome), "outcome_unknown"), str(outcome))
     dispositions: dict[int, str] = {
-        Disposition.COMPLETED: "accepted",
-        Disposition.FAILED: refused_locally if outcome.origin is None else "command_failed",
+        enums.Disposition.COMPLETED: "accepted",
+        enums.Disposition.FAILED: refused_locally if outcome.origin is None else "command_failed",
     }
     return _Result(dispositions.get(outcome.disposition, "outcome_unknown"), str(outcome))

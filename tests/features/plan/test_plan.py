@@ -10,8 +10,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import CommandFailed, IncompletePlanError, Session, TransactionError
-from nervix_ffi._plan.outline import Outline
-from nervix_ffi._plan.step import compare_fields
+from nervix_ffi._plan.outline import Outline, compare_fields
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN
 
