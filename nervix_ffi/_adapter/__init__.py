@@ -16,8 +16,6 @@ no pointer ever reaches a library that did not create it.
 """
 
 # Importing a module registers its replacements.
-from nervix_ffi._adapter import batches, calls, clocks, details, routing, sessions
-
-__all__ = ["batches", "calls", "clocks", "details", "sessions"]
+from nervix_ffi._adapter import batches, calls, clocks, routing, sessions  # noqa: F401
 
 routing.install()

@@ -5,17 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from nervix_ffi._adapter.routing import refuse
 from nervix_ffi._adapter.sessions import adopt_session
 from nervix_ffi._native.library import CData, library, official
 from nervix_ffi._native.marshal import NULL, check, encode, unsupported_error
 from nervix_ffi._native.owner import adopt
+from nervix_ffi._native.settings import Settings
 from nervix_ffi.errors import InvalidArgumentError
-
-if TYPE_CHECKING:
-    from nervix_ffi._native.settings import Settings
 
 #: Values of the official nx_timeout_kind and nx_tls_requirement.
 _TIMEOUT_KINDS = {"request_timeout": 2, "retry_timeout": 3, "archive_timeout": 4}

@@ -17,7 +17,7 @@ from nervix_ffi._native.library import (
     official,
     unsupported,
 )
-from nervix_ffi._native.marshal import NULL, read_error, unsupported_error
+from nervix_ffi._native.marshal import NULL, check, read_error, unsupported_error
 from nervix_ffi._native.owner import Owner, address_of, adopt
 from nervix_ffi.errors import ClosedError, Error
 
@@ -90,6 +90,34 @@ def replacement(function: F) -> F:
     """Use a function in place of the C function with the same name. None stands for no error."""
     REPLACEMENTS[function.__name__] = function
     return function
+
+
+# Only later generations report these details of events and outcomes.
+@replacement
+def nxx_event_end_reason(event: CData, reason: CData) -> bool:
+    available = hasattr(official, "nx_event_end_reason")
+    if available:
+        check(official.nx_event_end_reason(event, reason))
+    return available
+
+
+def _read_restoration(
+    prefix: str, event: CData, cause: CData, message: CData, length: CData, delay: CData
+) -> bool:
+    """Read a RESTORATION_FAILED event, if the library has the functions for it."""
+    for part, out in ("cause", [cause]), ("message", [message, length]), ("retry_after", [delay]):
+        function = getattr(official, f"{prefix}_restoration_{part}", None)
+        if function is None:
+            return False
+        check(function(event, *out))
+    return True
+
+
+REPLACEMENTS["nxx_event_restoration"] = partial(_read_restoration, "nx_event")
+REPLACEMENTS["nxx_clock_event_restoration"] = partial(_read_restoration, "nx_clock_event")
+
+if hasattr(official, "nx_outcome_upload_failure"):
+    REPLACEMENTS["nxx_outcome_upload_failure"] = official.nx_outcome_upload_failure
 
 
 def _call_bundled(function: Callable[..., CData], *arguments: object) -> CData:

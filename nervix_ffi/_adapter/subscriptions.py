@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nervix_ffi._adapter.calls import Sleeper, start_reader, trigger_on_release, wait
 from nervix_ffi._adapter.executions import Execution
@@ -23,6 +23,7 @@ from nervix_ffi._adapter.sessions import (
     sharing_error,
     trigger_at_close,
 )
+from nervix_ffi._data.column import Column
 from nervix_ffi._native.deadline import NO_DEADLINE
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, official
@@ -39,9 +40,6 @@ from nervix_ffi.errors import (
     TransportError,
     UncertainError,
 )
-
-if TYPE_CHECKING:
-    from nervix_ffi._data.column import Column
 
 #: As in the bundled library. Beyond it the thread stops reading, and the library overflows.
 MAX_UNREAD_BYTES = 32 << 20

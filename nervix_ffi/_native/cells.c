@@ -76,8 +76,7 @@ static PyObject *cells_mask(PyObject *module, PyObject *arguments) {
   for (Py_ssize_t index = 0, count = PyBytes_Size(states); index < count; index++) {
     if (state[index] == NX_CELL_VALUE) continue;
     PyObject *cell = state[index] == NX_CELL_NULL ? Py_None : redacted;
-    Py_INCREF(cell);
-    if (PyList_SetItem(cells, index, cell) < 0) return NULL;
+    if (PyList_SetItem(cells, index, Py_NewRef(cell)) < 0) return NULL;
   }
   return Py_BuildValue("");
 }

@@ -44,9 +44,8 @@ static PyObject *owner_new(PyTypeObject *type, PyObject *arguments, PyObject *ke
     Py_DECREF(address);
     return NULL;
   }
-  Py_INCREF(release);
   owner->address = address;
-  owner->release = release;
+  owner->release = Py_NewRef(release);
   owner->pid = owner_process();
   return (PyObject *)owner;
 }
@@ -155,9 +154,8 @@ static int memory_export(PyObject *self, nervix_buffer *view, int flags) {
     PyErr_SetString(PyExc_BufferError, "this memory is read-only; copy it to change it");
     return -1;
   }
-  Py_INCREF(self);
   view->buf = memory->data;
-  view->obj = self;
+  view->obj = Py_NewRef(self);
   view->len = memory->length;
   view->itemsize = 1;
   view->readonly = 1;
@@ -194,8 +192,7 @@ static PyObject *memory_view(PyObject *module, PyObject *arguments) {
   if (!PyArg_ParseTuple(arguments, "KnO", &address, &length, &pointer)) return NULL;
   nervix_memory *memory = (nervix_memory *)PyType_GenericAlloc((PyTypeObject *)memory_type, 0);
   if (memory == NULL) return NULL;
-  Py_INCREF(pointer);
-  memory->pointer = pointer;
+  memory->pointer = Py_NewRef(pointer);
   memory->data = (void *)(uintptr_t)address;
   memory->length = length;
   PyObject *view = PyMemoryView_FromObject((PyObject *)memory);

@@ -101,11 +101,9 @@ static PyObject *rows_new(PyObject *module, PyObject *arguments) {
   if (!PyArg_ParseTuple(arguments, "KOO", &address, &pointer, &decode)) return NULL;
   nervix_rows *rows = (nervix_rows *)PyType_GenericAlloc((PyTypeObject *)rows_type, 0);
   if (rows == NULL) return NULL;
-  Py_INCREF(pointer);
-  Py_INCREF(decode);
   rows->subscription = (const nxx_subscription *)(uintptr_t)address;
-  rows->pointer = pointer;
-  rows->decode = decode;
+  rows->pointer = Py_NewRef(pointer);
+  rows->decode = Py_NewRef(decode);
   if ((rows->latest = Py_BuildValue("[O]", Py_None)) == NULL) Py_CLEAR(rows);
   return (PyObject *)rows;
 }

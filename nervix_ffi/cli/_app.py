@@ -38,7 +38,7 @@ COMMANDS = {
         "plan": ("scripts", "Show what a file of statements would change."),
         "apply": ("scripts", "Show what a file would change, then apply it."),
         "graph": ("graph", "Draw the graph of a domain."),
-        "clock": ("clock", "Follow the clock of a domain."),
+        "clock": ("watch", "Follow the clock of a domain."),
     },
     "Archives": {
         "upload": ("archives", "Upload a folder as a new version of a resource."),

@@ -19,10 +19,8 @@ _SUFFIXES = {".mmd": "mermaid", ".mermaid": "mermaid", ".dot": "dot", ".gv": "do
 
 def render_tree(graph: Graph) -> Tree:
     """Draw the graph from its sources. A node with several inputs is expanded once."""
-    nodes = graph.nodes
-    edges = graph.edges
-    by_id = {node.id: node for node in nodes}
-    targets = {edge.target for edge in edges}
+    by_id = {node.id: node for node in graph.nodes}
+    targets = {edge.target for edge in graph.edges}
     drawn: set[GraphNode] = set()
 
     def draw(parent: Tree, node: GraphNode, link: str = "data") -> None:
@@ -32,12 +30,12 @@ def render_tree(graph: Graph) -> Tree:
         branch = parent.add(label)
         if node not in drawn:
             drawn.add(node)
-            for edge in edges:
+            for edge in graph.edges:
                 if edge.source == node.id:
                     draw(branch, by_id[edge.target], edge.kind)
 
     tree = Tree(Text(graph.domain, style="bold"))
-    for node in sorted(nodes, key=lambda node: (node.id in targets, node.kind == "relay")):
+    for node in sorted(graph.nodes, key=lambda node: (node.id in targets, node.kind == "relay")):
         if node not in drawn:
             draw(tree, node)
     return tree

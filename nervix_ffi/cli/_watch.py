@@ -1,10 +1,11 @@
-"""``nervix watch``: show or record the rows of a relay."""
+"""``nervix watch`` and ``nervix clock``: follow a relay's rows or a domain's time."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
+from dataclasses import asdict
 from functools import partial
 from json import dumps, loads
 from pathlib import Path
@@ -20,10 +21,12 @@ from nervix_ffi._data.convert import format_rows
 from nervix_ffi._load.options import FORMATS
 from nervix_ffi._load.paths import detect_format
 from nervix_ffi._native.library import library
+from nervix_ffi._sync.clock import Clock
 from nervix_ffi._util.text import escape_controls, printable
+from nervix_ffi._util.times import Timestamp
 from nervix_ffi.cli._common import FAILED, StopSignals, fail, open_session, with_common_options
-from nervix_ffi.cli._output import err, make_table, out, pluralize
-from nervix_ffi.errors import DeadlineError, SubscriptionEndedError
+from nervix_ffi.cli._output import err, make_table, out, pluralize, print_json
+from nervix_ffi.errors import DeadlineError, SubscriptionEndedError, TypeMismatchError
 
 if TYPE_CHECKING:
     from nervix_ffi.cli._file_writer import FileWriter
@@ -267,3 +270,32 @@ def _warn_about_redaction(schema: Schema) -> None:
             "To keep their values, use nervix consume on an emitter."
         )
         err.print(Text(printable(message), style="yellow"), soft_wrap=True)
+
+
+def _format_time(clock: Clock) -> Text:
+    reading = clock.read()
+    try:
+        now = Timestamp(reading.logical_time_at()).to_datetime()
+    except TypeMismatchError:
+        return Text(f"{clock.domain} has no time: its clock is {reading.state}")
+    speed = f", {reading.pacing.time_rate:g}x real time" if reading.pacing else ""
+    return Text(f"{clock.domain}  {now:%Y-%m-%dT%H:%M:%S}.{now.microsecond // 10_000:02}{speed}")
+
+
+@click.command()
+@with_common_options
+def clock(json: bool) -> None:
+    """Show a domain's time until Ctrl-C.
+
+    A pipe receives one JSON line per tick or state change, with times in nanoseconds.
+    """
+    with open_session() as session, session.attach_clock() as attached, suppress(KeyboardInterrupt):
+        if out.is_terminal and not json:
+            with Live(
+                get_renderable=lambda: _format_time(attached), console=out, refresh_per_second=10
+            ):
+                for _ in attached:
+                    pass
+        for event in attached:
+            kind = type(event).__name__.removeprefix("Clock").lower()
+            print_json({"event": kind, **asdict(event)})
