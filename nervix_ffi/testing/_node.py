@@ -133,7 +133,7 @@ class LoopbackNode:
             if file is not None:
                 command += [option, os.fspath(file)]
         protocol = protocol or os.environ.get("NERVIX_LOOPBACK_PROTOCOL")
-        if protocol is not None:
+        if protocol:
             command += ["--protocol", protocol if isinstance(protocol, str) else ",".join(protocol)]
         try:
             graph = None if load is None else IsolatedGraph(load, loopback=True, start=start)

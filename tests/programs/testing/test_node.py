@@ -310,6 +310,12 @@ def test_password_is_not_in_the_arguments() -> None:
             node.connect(password="wrong")
 
 
+def test_empty_protocol_variable_counts_as_unset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NERVIX_LOOPBACK_PROTOCOL", "")
+    with LoopbackNode() as node, node.connect() as session:
+        assert session.domains() == []
+
+
 @pytest.mark.parametrize("graph", [SHOP_GRAPH, "shop.plexus"])
 def test_graph_as_first_argument_is_refused(graph: Any) -> None:
     with pytest.raises(TypeError, match="load="):
