@@ -972,7 +972,7 @@ class Session(Uncopyable):
             try:
                 outcome = self.execute(
                     f"{query}{after};",
-                    domain=domain,
+                    domain=self._resolve_domain(domain),
                     timeout=deadline.remaining(),
                     cancel=deadline.cancel,
                 )

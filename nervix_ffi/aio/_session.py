@@ -983,7 +983,7 @@ class Session(Uncopyable):
             try:
                 outcome = await self.execute(
                     f"{query}{after};",
-                    domain=domain,
+                    domain=self._resolve_domain(domain),
                     timeout=deadline.remaining(),
                     cancel=deadline.cancel,
                 )

@@ -111,7 +111,7 @@ def test_invalid_domain_name(node: LoopbackNode, domain: str) -> None:
         connect(node, domain=domain).execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
 
 
-@pytest.mark.parametrize("method", ["subscribe", "open_producer", "open_consumer"])
+@pytest.mark.parametrize("method", ["subscribe", "open_producer", "open_consumer", "relay_state"])
 def test_missing_domain(node: LoopbackNode, method: str) -> None:
     with (
         connect(node, domain="") as session,
