@@ -79,7 +79,11 @@ class TestIdleWait:
         eventually(lambda: polls)
         return waiting
 
-    def test_does_not_poll(self, node: LoopbackNode, polls: list[bool], method: str) -> None:
+    def test_does_not_poll(
+        self, node: LoopbackNode, polls: list[bool], method: str, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        # On Windows, time.monotonic can lag by 15 ms, which adds short sleeps at the deadline.
+        monkeypatch.setattr("nervix_ffi._native.deadline._clock.now", time.perf_counter)
         with connect(node) as session:
             call = partial(getattr(session, method), timeout=0.4, cancel=nervix_ffi.CancelToken())
             with pytest.raises(nervix_ffi.DeadlineError):
