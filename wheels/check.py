@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import zipfile
+from collections.abc import Sequence
 from pathlib import Path
 
 import lief
@@ -43,6 +44,12 @@ MACOS_INTERNALS = re.compile(
 
 #: Address randomisation sometimes keeps a process from starting under Wine. See README.md.
 WINE = ["setarch", "--addr-no-randomize", "wine"]
+
+#: The objects that Wine's server lists at its exit, because it has leaked them.
+WINE_LEAKS = re.compile(r"^0x[0-9a-f]+:\d+: .*\n", re.MULTILINE)
+
+#: The exit status of pytest after a whole run in which tests failed.
+TESTS_FAILED = 1
 
 #: The programs that must run on every platform, as arguments for Python.
 PROGRAMS = [
@@ -118,8 +125,8 @@ def inspect_binary(binary: lief.Binary, target: Target) -> set[str]:
     return exports
 
 
-def run(*command: str | Path, cwd: Path = ROOT, **environment: str) -> None:
-    """Run a command and show its last line, or all its output if it fails."""
+def capture(command: Sequence[str | Path], cwd: Path, **environment: str) -> tuple[int, str]:
+    """Run a command, and return its exit status and its output."""
     # Python under Wine needs pipes for all its standard streams.
     result = subprocess.run(
         command,
@@ -131,9 +138,15 @@ def run(*command: str | Path, cwd: Path = ROOT, **environment: str) -> None:
         errors="replace",
         check=False,
     )
-    if result.returncode != 0:
-        sys.exit(f"{result.stdout}\nerror: {shlex.join(map(str, command))} failed")
-    for line in result.stdout.splitlines()[-1:]:
+    return result.returncode, result.stdout
+
+
+def run(*command: str | Path, cwd: Path = ROOT, **environment: str) -> None:
+    """Run a command and show its last line, or all its output if it fails."""
+    status, output = capture(command, cwd, **environment)
+    if status != 0:
+        sys.exit(f"{output}\nerror: {shlex.join(map(str, command))} failed")
+    for line in output.splitlines()[-1:]:
         print(" ", line[:98], flush=True)
 
 
@@ -193,11 +206,20 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
         shutil.copytree(ROOT / name, folder / name)
     for name in ("build_ffi.py", "pyproject.toml"):
         shutil.copy(ROOT / name, folder)
-    for program in [
-        *PROGRAMS,
-        ["-m", "pytest", "-q", "-n2", "--tb=short", "--basetemp=tmp", *PORTABLE_TESTS],
-    ]:
-        run(*WINE, home / "python.exe", *program, cwd=folder, **wine)
+    python = [*WINE, home / "python.exe"]
+    for program in PROGRAMS:
+        run(*python, *program, cwd=folder, **wine)
+    pytest = [*python, "-m", "pytest", "-q", "--tb=short", "--basetemp=tmp", *PORTABLE_TESTS]
+    pytest += ["-o", "faulthandler_timeout=240"]  # A worker that times out prints nothing.
+    repeat = ["--last-failed", "--last-failed-no-failures=none"]
+    for options in (["-n2"], repeat, repeat):  # Wine can leak a socket. See README.md.
+        status, output = capture([*pytest, *options], folder, **wine)
+        output = WINE_LEAKS.sub("", output).strip()
+        print(output if status else f"  {output.splitlines()[-1]}", flush=True)
+        if status != TESTS_FAILED:
+            break
+    if status != 0:
+        sys.exit("error: the tests failed under Wine")
 
 
 def run_c_hosts(package: Path) -> None:
