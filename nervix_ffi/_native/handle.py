@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from nervix_ffi._native.library import CData
+from nervix_ffi._native.log import Log, read_log
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._util.pickling import refuse_pickling
 from nervix_ffi.errors import ClosedError
-
-if TYPE_CHECKING:
-    from nervix_ffi._native.log import Log
 
 #: Placeholder for the call's native cancel token in the arguments of ``wait``.
 TOKEN: Final = object()
@@ -51,9 +49,7 @@ class Handle:
 
     def read_log(self) -> None:
         """Forward the session's new log records."""
-        log = self.log
-        if log is not None:
-            log.read()
+        read_log(self.log)
 
     def close(self) -> None:
         """Cancel the pending calls. Thread-safe and non-blocking."""

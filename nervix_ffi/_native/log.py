@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import logging
+import sys
 import weakref
 from collections import deque
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
+from traceback import walk_tb
 from typing import Any
 
 from nervix_ffi._native.atomic import take_first
@@ -109,6 +111,25 @@ class Log:
         self.notices_dropped += dropped
         if notices:
             self.waiters.wake()
+
+
+def read_log(log: Log | None) -> None:
+    """Read a session's log, if it has one, outside a wait."""
+    try:
+        if log is not None:
+            log.read()
+    except BaseException:
+        del log
+        clear_log_frames()
+        raise
+
+
+def clear_log_frames() -> None:
+    """Keep the exception being handled from holding a Log, and with it the session."""
+    for frame, _ in walk_tb(sys.exc_info()[2]):
+        if frame.f_globals is globals():
+            with suppress(RuntimeError):  # It is still running.
+                frame.clear()
 
 
 def _read_notice(record: _Record) -> Notice:

@@ -19,7 +19,7 @@ from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, lib
-from nervix_ffi._native.log import logger
+from nervix_ffi._native.log import logger, read_log
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
@@ -193,7 +193,7 @@ class Ledger:
 
     def dispatch(self) -> None:
         """Run the callbacks and warnings that are due. Idle writers cost nothing."""
-        self._read_log()
+        read_log(self.log)
         failing = 0
         while self.writers and (failing := lib.nxx_ledger_failing(self.pointer, failing)):
             if (writer := self.writers.get(failing)) is not None:
@@ -242,11 +242,7 @@ class Ledger:
         encoded = f"{event} with unfinished batches".encode()
         with suppress(Error):  # After a fork, the batches belong to the parent.
             check(lib.nxx_ledger_report(self.pointer, encoded, len(encoded)))
-        self._read_log()
-
-    def _read_log(self) -> None:
-        if (log := self.log) is not None:
-            log.read()
+        read_log(self.log)
 
 
 def count_rows(group: CData) -> list[int]:

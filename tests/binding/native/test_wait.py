@@ -153,6 +153,22 @@ def test_progress_is_reported_during_the_wait(node: LoopbackNode, tmp_path: Path
             upload.run(progress=cancel_when_sent, timeout=TIMEOUT_S, cancel=cancel)
 
 
+@pytest.mark.parametrize("method", ["next_event", "next_notice"])
+def test_exception_while_logging_does_not_keep_the_session(
+    node: LoopbackNode, on_log: Any, method: str
+) -> None:
+    def fail(_: str) -> None:
+        raise ZeroDivisionError
+
+    with connect(node) as session:
+        on_log(fail)
+        notify(node, "hello")
+        with pytest.raises(ZeroDivisionError) as raised:
+            getattr(session, method)(timeout=TIMEOUT_S)
+    wait(node, sessions={"exactly": 0})
+    assert raised.value.__traceback__ is not None
+
+
 @pytest.mark.usefixtures("each_api")
 def test_each_notice_wakes_a_reader(node: LoopbackNode) -> None:
     with connect(node) as session:
