@@ -34,7 +34,6 @@ samples!(archives batch client engine framing lang reassembler rows server);
 
 #[test]
 fn abi_reaches_every_function() {
-    assert!(nervix_fuzz::abi::reach_every_function(&seeds::for_target(
-        "abi"
-    )));
+    let unreached = nervix_fuzz::abi::unreached_functions(&seeds::for_target("abi"));
+    assert!(unreached.is_empty(), "{unreached:?}");
 }

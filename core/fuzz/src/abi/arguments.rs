@@ -199,6 +199,7 @@ impl Harness<'_> {
             Param::Handle(object) => {
                 let address = self.handle(u, function, *object)?;
                 arguments.complete &= address != 0
+                    || name == "cause"
                     || matches!(
                         object,
                         Object::Cancel | Object::ConnectOptions | Object::PrepareOptions

@@ -213,6 +213,7 @@ const FIELDS: &[(&str, &[(u64, u64)], bool, bool)] = &[
 /// One thread's calls and handles.
 struct Harness<'n> {
     node: &'n Node,
+    /// Oldest first. A scripted call gets the newest handle of each kind.
     tracked: Vec<TrackedHandle>,
     /// The object that was handed out last.
     last: Option<Object>,
@@ -220,6 +221,7 @@ struct Harness<'n> {
     randomize: bool,
     /// The remaining time for blocking calls.
     wait_budget: Duration,
+    /// Newest first.
     submissions: Vec<u64>,
     generation: u64,
     /// The last execution reference, stream and rows that were read, to be passed back.
@@ -331,6 +333,18 @@ impl<'n> Harness<'n> {
         self.step("nx_batch_builder_finish", &[]);
     }
 
+    fn submit(&mut self) {
+        self.batch();
+        self.step("nx_producer_submit", &[]);
+    }
+
+    /// Settles every delivery. The node does not stop or drop a model while one is open.
+    fn drain(&mut self, settle: &str) {
+        while self.step("nx_consumer_next", &[]) {
+            self.step(settle, &[]);
+        }
+    }
+
     fn holds(&self, object: Object) -> bool {
         self.tracked.iter().any(|tracked| tracked.object == object)
     }
@@ -379,8 +393,7 @@ impl<'n> Harness<'n> {
         if part(2) {
             self.fields(FIELDS);
             self.step("nx_session_open_ingestor", &credit());
-            self.batch();
-            self.step("nx_producer_submit", &[]);
+            self.submit();
         }
         if part(2) && part(7) && self.step("nxx_producer_ledger", &[]) {
             self.step("nxx_producer_writer", &[]);
@@ -407,11 +420,13 @@ impl<'n> Harness<'n> {
             self.step("nx_batch_schema", &[]);
             self.step("nx_batch_ipc", &[]);
             self.step("nxx_batch_from_ipc", &[]);
-            self.step("nxx_batch_from_packed", &[("rows", Override::Number(1))]);
             self.step("nxx_batch_arrow", &[]);
             self.step("nxx_batch_from_stream", &[]);
             self.step("nxx_text_from_stream", &[]);
-            self.step("nxx_batch_from_text", &[]);
+            self.step("nx_producer_schema", &[]);
+            self.step("nxx_batch_from_packed", &[("rows", Override::Number(1))]);
+            let block = b"id,name,flag,tags,secret\n1,a,true,[],s\n";
+            self.step("nxx_batch_from_text", &[("block", Override::Text(block))]);
             self.step(
                 "nxx_batch_from_text",
                 &[("block", Override::Text(b"other\n1"))],
@@ -431,7 +446,7 @@ impl<'n> Harness<'n> {
             self.step("nxx_consumer_unread", &[]);
             self.step("nxx_consumer_reopen", &[]);
             self.step("nxx_producer_reopen", &[]);
-            self.step("nx_producer_submit", &[]);
+            self.submit();
         }
         if part(0) && self.holds(Object::Producer) && self.step("nx_session_next_event", &[]) {
             let in_column = |column| [("column", Override::Number(column))];
@@ -439,6 +454,8 @@ impl<'n> Harness<'n> {
             self.step("nx_event_cell_varlen", &in_column(1));
             self.step("nx_event_column_fixed", &in_column(2));
             self.step("nx_event_column_states", &in_column(3));
+            self.step("nx_event_schema", &[]);
+            self.step("nx_schema_branch", &[]);
             self.step("nxx_event_batch", &[]);
             self.step("nxx_session_unread", &[]);
             let first = || ("position", Override::Number(0));
@@ -447,7 +464,7 @@ impl<'n> Harness<'n> {
             self.step("nxx_subscription_peek", &[first()]);
             self.step("nxx_subscription_peek_rows", &[first(), one()]);
             self.step("nxx_subscription_advance", &[first(), one()]);
-            self.step("nx_producer_submit", &[]);
+            self.submit();
         }
         if part(6) {
             let input = ("input", Override::Text(b"SHOW "));
@@ -512,29 +529,24 @@ impl<'n> Harness<'n> {
                     "nx_producer_submit_ipc",
                     &[("ipc", Override::Text(made_up))],
                 );
-                self.rejoin();
+                self.step("nx_producer_rejoin", &[]);
                 self.step("nx_submission_outcome_refusal", &[]);
                 self.step("nx_submission_outcome_defect", &[]);
             }
             4 => {
-                self.step("nx_producer_submit", &[]);
+                self.submit();
                 self.node.inject_fault(u.arbitrary()?);
-                self.rejoin();
+                self.step("nx_producer_rejoin", &[]);
                 self.step("nx_submission_outcome_uncertainty", &[]);
             }
             5 => {
-                self.batch();
-                self.step("nx_producer_submit", &[]);
-                // An earlier batch may be delivered first.
-                for _ in 0..2 {
-                    self.step("nx_consumer_next", &[]);
-                    self.step("nx_delivery_reject", &[]);
-                }
-                self.rejoin();
+                self.submit();
+                self.drain("nx_delivery_reject");
+                self.step("nx_producer_rejoin", &[]);
                 self.step("nx_submission_outcome_failure", &[]);
             }
             6 => {
-                self.step("nx_producer_submit", &[]);
+                self.submit();
                 self.step("nx_producer_release", &[]);
                 self.step("nx_consumer_next", &[]);
                 let settle =
@@ -543,19 +555,20 @@ impl<'n> Harness<'n> {
                 self.step("nx_delivery_branch_fingerprint", &[]);
             }
             7 => {
+                self.drain("nx_delivery_ack");
                 self.step("nxx_session_snapshot", &[("domain", Override::Text(b"d"))]);
                 self.command("d", "LIST DOMAINS");
                 self.step("nxx_outcome_details", &[]);
                 self.command("d", "CREATE SUBSCRIPTION u TO q");
                 self.command("d", "DROP RELAY q");
-                for _ in 0..2 {
+                for _ in 0..8 {
                     self.step("nx_session_next_event", &[]);
                     self.step("nxx_event_end_reason", &[]);
                 }
             }
             8 => {
                 self.command("d", "CREATE SUBSCRIPTION v TO r WHERE id / (id - id) > id");
-                self.step("nx_producer_submit", &[]);
+                self.submit();
                 for _ in 0..8 {
                     self.step("nx_session_next_event", &[]);
                     self.step("nxx_event_skip_cause", &[]);
@@ -566,7 +579,7 @@ impl<'n> Harness<'n> {
                 self.step("nxx_clock_next", &[]);
                 self.step("nx_clock_event_state", &[]);
                 self.command("p", "START");
-                for _ in 0..2 {
+                for _ in 0..4 {
                     self.step("nxx_clock_next", &[]);
                     self.step("nx_clock_event_paced", &[]);
                     self.step("nx_clock_event_tick", &[]);
@@ -581,11 +594,14 @@ impl<'n> Harness<'n> {
                 }
             }
             11 => {
+                self.drain("nx_delivery_ack");
                 self.command("d", "STOP");
                 self.command("d", "DROP EMITTER e");
-                self.step("nx_producer_submit", &[]);
-                // The first read reports the interruption, and the second reattaches.
-                for _ in 0..2 {
+                self.command("d", "START");
+                self.submit();
+                // The first read reports the interruption. Later ones reattach, after a backoff.
+                self.wait_budget = Duration::from_millis(400);
+                for _ in 0..10 {
                     self.step("nx_consumer_next", &[]);
                 }
                 self.step("nx_producer_reopen_reason", &[]);
@@ -628,13 +644,6 @@ impl<'n> Harness<'n> {
         self.step("nxx_group_close", &[]);
         self.step("nxx_group_wait", &[]);
         self.step("nxx_group_next", &zero("taken"));
-    }
-
-    fn rejoin(&mut self) {
-        if let Some(last) = self.submissions.last() {
-            let last = ("submission", Override::Number(*last));
-            self.step("nx_producer_rejoin", &[last]);
-        }
     }
 
     /// Picks a function, preferring those that use the newest handle.
@@ -704,7 +713,7 @@ impl<'n> Harness<'n> {
         (free.expect("every object has a release function").call)(&[tracked.address]);
         tracked.references -= 1;
         if tracked.references == 0 {
-            self.tracked.swap_remove(index);
+            self.tracked.remove(index);
         }
     }
 
@@ -837,32 +846,25 @@ const NEVER: &[&str] = &[
     "nxx_error_malformed",
 ];
 
-/// Returns whether the inputs call every function successfully, and prints the counts. Timeouts are
-/// short, so a slow machine may need several rounds.
-pub fn reach_every_function(inputs: &[Vec<u8>]) -> bool {
-    let coverage_of = |function: &Function| {
-        let count = count(function);
+/// Returns the functions that the inputs never call successfully. Timeouts are short, so a slow
+/// machine may need several rounds.
+pub fn unreached_functions(inputs: &[Vec<u8>]) -> Vec<&'static str> {
+    let is_reached = |name: &str| {
+        let count = count(Function::by_name(name));
         let call_count = count.call_count.load(Ordering::Relaxed);
         let succeeded = count.succeeded.load(Ordering::Relaxed);
-        let is_covered = call_count > 0 && (succeeded > 0 || NEVER.contains(&function.name));
-        (call_count, succeeded, is_covered)
+        call_count > 0 && (succeeded > 0 || NEVER.contains(&name))
     };
+    let mut unreached: Vec<&str> = FUNCTIONS.iter().map(|function| function.name).collect();
     for round in 1..20 {
         inputs.iter().for_each(|input| run(input));
         for number in 0..50 {
             run(&crate::seeds::bytes(1000 * round + number, 4000));
         }
-        let missing = FUNCTIONS.iter().filter(|function| !coverage_of(function).2);
-        let missing: Vec<&str> = missing.map(|function| function.name).collect();
-        if missing.is_empty() {
+        unreached.retain(|name| !is_reached(name));
+        if unreached.is_empty() {
             break;
         }
-        println!("not reached in round {round}: {missing:?}");
     }
-    for function in FUNCTIONS {
-        let (call_count, succeeded, is_covered) = coverage_of(function);
-        let note = if is_covered { "" } else { ": not reached" };
-        println!("{:40} {call_count:6} {succeeded:6}{note}", function.name);
-    }
-    FUNCTIONS.iter().all(|function| coverage_of(function).2)
+    unreached
 }

@@ -90,12 +90,13 @@ impl Harness<'_> {
         let is_known = |tracked: &TrackedHandle| {
             tracked.object == object && tracked.address == address && !tracked.lent
         };
+        let mut taken = TrackedHandle::new(object, address);
         if let Some(index) = self.tracked.iter().position(is_known) {
             assert!(is_counted(object), "{object:?} handed out twice");
-            self.tracked[index].references += 1;
-            return &mut self.tracked[index];
+            taken = self.tracked.remove(index);
+            taken.references += 1;
         }
-        self.tracked.push(TrackedHandle::new(object, address));
+        self.tracked.push(taken);
         self.tracked.last_mut().unwrap()
     }
 
@@ -292,7 +293,7 @@ impl Harness<'_> {
             );
         }
         match name {
-            "submission" => self.submissions.push(output.number()),
+            "submission" => self.submissions.insert(0, output.number()),
             "generation" => self.generation = output.number(),
             _ => {}
         }
