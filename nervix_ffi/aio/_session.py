@@ -307,13 +307,13 @@ class Session(Uncopyable):
 
     def _status(self) -> dict[str, Any]:
         require("nxx_session_status", "the connection status")
-        log = self._handle.log
+        self._handle.read_log()
+        notices_dropped = getattr(self._handle.log, "notices_dropped", 0)
         if self.closed:
             return self._last_status | {"connection": "closed"}
-        self._handle.read_log()
         text = call_for_text(lib.nxx_session_status, self._handle.pointer)
         status: dict[str, Any] = json.loads(text)
-        status["counts"]["notices_dropped"] = log.notices_dropped if log else 0
+        status["counts"]["notices_dropped"] = notices_dropped
         self._last_status = status
         return status
 

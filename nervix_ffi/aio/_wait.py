@@ -18,6 +18,7 @@ from nervix_ffi._native.call import Call, Pause, Wait
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import CData
+from nervix_ffi._native.log import clear_log_frames
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.wait import MAX_IDLE_CALLS
 from nervix_ffi._native.waker import Waiters, Waker
@@ -169,6 +170,8 @@ def follow_log(handle: Handle) -> None:
         except Error:  # After a fork.
             is_watching = True
         finally:
+            log = None
+            clear_log_frames()
             if not is_watching:
                 dispatcher.waker.wake(key)
 

@@ -153,20 +153,48 @@ def test_progress_is_reported_during_the_wait(node: LoopbackNode, tmp_path: Path
             upload.run(progress=cancel_when_sent, timeout=TIMEOUT_S, cancel=cancel)
 
 
-@pytest.mark.parametrize("method", ["next_event", "next_notice"])
-def test_exception_while_logging_does_not_keep_the_session(
-    node: LoopbackNode, on_log: Any, method: str
-) -> None:
-    def fail(_: str) -> None:
-        raise ZeroDivisionError
+def fail(_: str) -> None:
+    raise ZeroDivisionError
 
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda session: session.next_event(timeout=TIMEOUT_S),
+        lambda session: session.next_notice(timeout=TIMEOUT_S),
+        lambda session: eventually(lambda: not session.stats()),
+    ],
+    ids=["next_event", "next_notice", "stats"],
+)
+def test_exception_while_logging_does_not_keep_the_session(
+    node: LoopbackNode, on_log: Any, read: Callable[[nervix_ffi.Session], object]
+) -> None:
     with connect(node) as session:
         on_log(fail)
         notify(node, "hello")
         with pytest.raises(ZeroDivisionError) as raised:
-            getattr(session, method)(timeout=TIMEOUT_S)
+            read(session)
     wait(node, sessions={"exactly": 0})
     assert raised.value.__traceback__ is not None
+
+
+def test_exception_in_an_idle_loop_does_not_keep_the_session(
+    node: LoopbackNode, on_log: Any
+) -> None:
+    async def main() -> BaseException:
+        reports: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, report: reports.put_nowait(report))
+        async with aio.connect(node.uri, domain=DOMAIN):
+            on_log(fail)
+            notify(node, "hello")
+            error: BaseException = (await asyncio.wait_for(reports.get(), TIMEOUT_S))["exception"]
+        return error
+
+    error = asyncio.run(main())
+    wait(node, sessions={"exactly": 0})
+    assert isinstance(error, ZeroDivisionError)
+    assert error.__traceback__ is not None
 
 
 @pytest.mark.usefixtures("each_api")
