@@ -83,7 +83,7 @@ def show_log() -> None:
 def parse_listing(message: str) -> list[dict[str, str]]:
     """Return the rows of a SHOW listing or a DESCRIBE reply, or [] for any other message."""
     lines = [_KEY.split(line) for line in message.splitlines()]
-    if lines and all(len(parts) > 1 and " " not in parts[0] for parts in lines):
+    if all(len(parts) > 1 and " " not in parts[0] for parts in lines):
         return [{"name": parts[0], **dict(zip(parts[1::2], parts[2::2]))} for parts in lines]
     # Indented lines and list items belong to the value above them.
     pairs = [_PAIR.fullmatch(entry) for entry in re.split(r"\n(?=\w)", message)]
@@ -123,11 +123,7 @@ def make_table(
 
 def print_json(value: object) -> None:
     """Print a value as one line of JSON."""
-    out.out(json.dumps(value, default=_json_default), highlight=False)
-
-
-def _json_default(value: object) -> object:
-    return value.hex() if isinstance(value, (bytes, memoryview)) else str(value)
+    out.out(json.dumps(value, default=str))
 
 
 def pluralize(count: int, noun: str) -> str:
