@@ -113,17 +113,6 @@ class Log:
             self.waiters.wake()
 
 
-def read_log(log: Log | None) -> None:
-    """Read a session's log, if it has one, outside a wait."""
-    try:
-        if log is not None:
-            log.read()
-    except BaseException:
-        del log
-        clear_log_frames()
-        raise
-
-
 def clear_log_frames() -> None:
     """Keep the exception being handled from holding a Log, and with it the session."""
     for frame, _ in walk_tb(sys.exc_info()[2]):

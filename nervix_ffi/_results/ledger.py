@@ -19,7 +19,7 @@ from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, lib
-from nervix_ffi._native.log import logger, read_log
+from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
@@ -140,9 +140,9 @@ class Ledger:
 
     def __init__(self, producer: Handle, name: str) -> None:
         self.name = name
-        #: The session's log, until the producer is closed.
-        self.log = producer.log
         self.pointer = self._open(producer.pointer)
+        #: Has the session's log, until the producer is closed.
+        self.log_owner = Handle("ledger", self.pointer, producer.log)
         #: The open writers, and closed ones with undispatched failures, by ID.
         self.writers: dict[int, Reporter] = {}
         self._pid = os.getpid()
@@ -185,7 +185,7 @@ class Ledger:
 
     def handle(self, target: Ticket | Group | Flush) -> Handle:
         """Return a handle for ``wait``. Closing the producer does not close it."""
-        return Handle("producer", target.pointer, self.log)
+        return Handle("producer", target.pointer, self.log_owner)
 
     def is_dispatching(self) -> bool:
         """Return whether the caller runs inside a writer's callback or warning."""
@@ -193,7 +193,7 @@ class Ledger:
 
     def dispatch(self) -> None:
         """Run the callbacks and warnings that are due. Idle writers cost nothing."""
-        read_log(self.log)
+        self.log_owner.read_log()
         failing = 0
         while self.writers and (failing := lib.nxx_ledger_failing(self.pointer, failing)):
             if (writer := self.writers.get(failing)) is not None:
@@ -242,7 +242,7 @@ class Ledger:
         encoded = f"{event} with unfinished batches".encode()
         with suppress(Error):  # After a fork, the batches belong to the parent.
             check(lib.nxx_ledger_report(self.pointer, encoded, len(encoded)))
-        read_log(self.log)
+        self.log_owner.read_log()
 
 
 def count_rows(group: CData) -> list[int]:

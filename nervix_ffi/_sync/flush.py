@@ -19,10 +19,7 @@ def wait_for(
     """Wait, and dispatch the failures of the scope or ledger. Closing does not end the wait."""
     handle = ledger.handle(target)
     dispatch = (scope or ledger).dispatch
-    try:
-        wait(handle, target.wait_function, shutdown.limit(deadline), TOKEN, between=dispatch)
-    finally:
-        handle.log = None  # A traceback must not keep the session connected.
+    wait(handle, target.wait_function, shutdown.limit(deadline), TOKEN, between=dispatch)
 
 
 def drain(ledger: Ledger, scope: Scope, deadline: Deadline, *, closes: bool = False) -> Flush:

@@ -269,14 +269,12 @@ class Writer(Uncopyable):
         self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
     ) -> None:
         """Make a native call, and report failures while it waits."""
-        handle = Handle("writer", pointer, self._ledger.log)
+        handle = Handle("writer", pointer, self._ledger.log_owner)
         try:
             await wait(handle, function, deadline, *arguments, between=self._reporter.dispatch)
         except ReopenRequiredError as error:  # It is final, so this only adds the reason.
             await self._explain_end(error, deadline)
             raise
-        finally:
-            handle.log = None  # A traceback must not keep the session connected.
 
     async def _abort(self, seconds: float) -> None:
         """Flush briefly and report what is left, while another exception propagates."""

@@ -328,7 +328,7 @@ class Delivery(ArrowRows, RowContainer):
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
-        self._handle = Handle("delivery", pointer)
+        self._handle = Handle("delivery", pointer, consumer._handle)
         self._batch: Batch | None = None
         self.settlement: Settlement | int | None = None
         #: The native delivery until its attributes are read, which most handlers never do.
@@ -533,13 +533,10 @@ class Delivery(ArrowRows, RowContainer):
     ) -> Settlement | int:
         out_ptr = ffi.new("nx_settlement *")
         try:
-            self._handle.log = self.consumer._handle.log
             await wait(self._handle, function, deadline, *arguments, TOKEN, out_ptr)
         except (UncertainError, RejectedError):
             self._unsettled = False
             raise
-        finally:
-            self._handle.log = None  # It would keep the session connected after it is closed.
         self._unsettled = False
         self.settlement = enum_or_int(Settlement, int(out_ptr[0]))
         if check and self.settlement != Settlement.CONFIRMED:

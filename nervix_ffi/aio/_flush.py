@@ -18,10 +18,7 @@ async def wait_for(
     """Wait, and dispatch the failures of the scope or ledger. Closing does not end the wait."""
     handle = ledger.handle(target)
     dispatch = (scope or ledger).dispatch
-    try:
-        await wait(handle, target.wait_function, shutdown.limit(deadline), TOKEN, between=dispatch)
-    finally:
-        handle.log = None  # A traceback must not keep the session connected.
+    await wait(handle, target.wait_function, shutdown.limit(deadline), TOKEN, between=dispatch)
 
 
 async def drain(ledger: Ledger, scope: Scope, deadline: Deadline, *, closes: bool = False) -> Flush:

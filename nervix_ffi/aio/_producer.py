@@ -441,7 +441,7 @@ class Producer(Endpoint):
             self._ledger.release_writer(key)
         if not self._ledger.writers:  # Otherwise their callbacks still run at exit.
             self._finalizer.detach()
-        self._ledger.log = None  # It keeps the connection open.
+        self._ledger.log_owner.close()
 
 
 class Submission(Uncopyable):

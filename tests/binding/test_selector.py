@@ -42,6 +42,15 @@ def test_returns_whatever_is_ready(node: LoopbackNode, session: nervix_ffi.Sessi
         acknowledging.result()
 
 
+def test_traceback_does_not_keep_the_session(node: LoopbackNode) -> None:
+    with connect(node) as session, producer(session) as sender, Selector() as selector:
+        selector.add(InFlight(sender))
+        with pytest.raises(nervix_ffi.DeadlineError) as raised:
+            selector.wait(timeout=0)
+    wait(node, sessions={"exactly": 0})
+    assert raised.value.__traceback__ is not None
+
+
 def test_cancel_ends_the_wait() -> None:
     cancel = nervix_ffi.CancelToken()
     waiting = BackgroundCall(lambda: Selector().wait(cancel=cancel))
