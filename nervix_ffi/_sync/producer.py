@@ -426,8 +426,10 @@ class Producer(Endpoint):
                 with suppress(Error):
                     self._close(Deadline(0, None))
             finally:
-                self._ledger.report_batches("was closed")
-                self._stop_reporting()
+                try:
+                    self._ledger.report_batches("was closed")
+                finally:
+                    self._stop_reporting()
 
     def _stop_reporting(self) -> None:
         for key in list(self._ledger.writers):

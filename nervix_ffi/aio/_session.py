@@ -7,7 +7,7 @@ import math
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from decimal import Decimal
 from functools import partial
@@ -237,9 +237,8 @@ class Session(Uncopyable):
 
         Its producers and consumers keep working, and hold the connection until they are closed.
         """
-        with suppress(Error):  # Unavailable after a fork, and on other libraries.
+        with closing(self._handle), suppress(Error):  # Fails after a fork and on other libraries.
             self._status()  # Drains the log and keeps the final counters.
-        self._handle.close()
 
     @property
     def domain(self) -> str | None:

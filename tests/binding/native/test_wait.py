@@ -21,6 +21,7 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi._native import waker
 from nervix_ffi._native.call import Call, Pause
+from nervix_ffi._native.library import lib
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
@@ -176,6 +177,30 @@ def test_exception_while_logging_does_not_keep_the_session(
             read(session)
     wait(node, sessions={"exactly": 0})
     assert raised.value.__traceback__ is not None
+
+
+@pytest.mark.usefixtures("each_api")
+def test_exception_while_logging_does_not_prevent_closing_a_producer(on_log: Any) -> None:
+    with LoopbackNode(load=endpoints.GRAPH) as node:
+        with connect(node) as session:
+            gated = endpoints.producer(session, "gated")
+            gated.submit(endpoints.rows(1))
+            on_log(fail)
+            with pytest.raises(ZeroDivisionError):
+                gated.close(timeout=0)
+        wait(node, sessions={"exactly": 0})
+
+
+def test_exception_while_logging_does_not_prevent_closing_a_session(
+    node: LoopbackNode, on_log: Any
+) -> None:
+    session = connect(node)
+    on_log(fail)
+    notify(node, "hello")
+    eventually(lambda: lib.nxx_session_has_records(session._handle.pointer))
+    with pytest.raises(ZeroDivisionError):
+        session.close()
+    assert session.closed
 
 
 def test_exception_in_an_idle_loop_does_not_keep_the_session(
