@@ -21,7 +21,6 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi._native import waker
 from nervix_ffi._native.call import Call, Pause
-from nervix_ffi._native.library import lib
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
@@ -192,12 +191,10 @@ def test_exception_while_logging_does_not_prevent_closing_a_producer(on_log: Any
 
 
 def test_exception_while_logging_does_not_prevent_closing_a_session(
-    node: LoopbackNode, on_log: Any
+    node: LoopbackNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     session = connect(node)
-    on_log(fail)
-    notify(node, "hello")
-    eventually(lambda: lib.nxx_session_has_records(session._handle.pointer))
+    monkeypatch.setattr(session._handle.log, "read", partial(fail, "a record"))
     with pytest.raises(ZeroDivisionError):
         session.close()
     assert session.closed
