@@ -422,6 +422,8 @@ async fn ticks_in_real_time(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &["--load", SCENARIO]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     follow(&mut session, "conformance").await;
+    // An attachment gets the newest due tick, which a late timer then sends again.
+    tick(&mut session).await;
     let first = tick(&mut session).await;
     let second = tick(&mut session).await;
     assert!(second.tick_id > first.tick_id);
