@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import sys
+import time
 import weakref
 from collections import deque
 from contextlib import suppress
@@ -18,6 +19,7 @@ from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import check, read_json, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
+from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi._util.text import one_line
 from nervix_ffi._util.times import Timestamp
 from nervix_ffi.errors import Error
@@ -31,6 +33,10 @@ IN_HANDLER = ContextVar("in_handler", default=False)
 
 #: A record of ``nxx_session_records``.
 _Record = dict[str, Any]
+
+#: An object for each read that may have taken records and not logged them yet.
+_reads: set[object] = set()
+register_at_fork(after_in_child=_reads.clear)
 
 
 @dataclass(frozen=True)
@@ -79,12 +85,17 @@ class Log:
 
     def read(self) -> None:
         """Log the new records, and keep the notices among them."""
-        while self._missed:
+        if not (self._missed or self._unlogged or lib.nxx_session_has_records(self._session)):
+            return
+        read = object()
+        try:
+            _reads.add(read)
+            while self._missed:
+                self._receive()
             self._receive()
-        if lib.nxx_session_has_records(self._session):
-            self._receive()
-        if self._unlogged:
             _log_records(self._unlogged)
+        finally:
+            _reads.discard(read)
 
     def watch(self, token: CData) -> bool:
         """Read, then make the next record wake a token. Return False if one has arrived already."""
@@ -111,6 +122,13 @@ class Log:
         self.notices_dropped += dropped
         if notices:
             self.waiters.wake()
+
+
+def finish_reads(seconds: float) -> None:
+    """Let other threads log the records that they have taken, before the exit stops them."""
+    reads, end = _reads.copy(), time.monotonic() + seconds
+    while reads & _reads and not IN_HANDLER.get() and time.monotonic() < end:
+        time.sleep(0.001)
 
 
 def clear_log_frames() -> None:

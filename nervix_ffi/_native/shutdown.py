@@ -11,6 +11,7 @@ from contextlib import ExitStack, suppress
 from typing import Any, Protocol
 
 from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._native.log import finish_reads
 from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.errors import Error
 
@@ -94,6 +95,7 @@ class ExitFlush:
         outer = self._running
         deadline = outer or Deadline(seconds, None)
         with ExitStack() as reports:  # Neither Ctrl-C nor a failing callback skips a report.
+            reports.callback(finish_reads, EXIT_FLUSH_TIMEOUT_S)
             for state in states:
                 reports.callback(state.report, "was still open at exit")
                 self._finished.add(state)

@@ -29,11 +29,13 @@ from tests.support import (
     connect,
     endpoints,
     eventually,
+    expect_line,
+    finish,
     publish,
     row_ids,
     wait,
 )
-from tests.support.programs import program, run_python
+from tests.support.programs import program, run_python, start_python
 
 
 @pytest.fixture
@@ -241,6 +243,13 @@ def test_idle_loop_logs_records(node: LoopbackNode, on_log: Any) -> None:
         wait(node, sessions={"exactly": 0})
 
     asyncio.run(main())
+
+
+def test_exit_waits_for_a_record_that_a_daemon_thread_has_taken(node: LoopbackNode) -> None:
+    process = start_python(program("binding/exit_while_logging"), node.uri)
+    expect_line(process, "OPEN")
+    notify(node, "hello")
+    assert finish(process) == ("server notice: hello\n", "")
 
 
 def test_log_handler_can_make_calls(node: LoopbackNode, on_log: Any) -> None:
