@@ -287,35 +287,33 @@ fn runtime_threads_block_signals() {
         nxx_connect_options_free(options);
         nx_cancel_free(cancel);
     }
-    let mut thread_count = 0;
-    for task in std::fs::read_dir("/proc/self/task")
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
-        let Ok(status) = std::fs::read_to_string(task.path().join("status")) else {
-            continue;
-        };
-        if status.starts_with("Name:\tnervix-client") {
-            thread_count += 1;
-            let blocked = status
-                .lines()
-                .find_map(|line| line.strip_prefix("SigBlk:\t"))
-                .unwrap();
-            let blocked = u64::from_str_radix(blocked, 16).unwrap();
-            for signal in [
-                libc::SIGINT,
-                libc::SIGTERM,
-                libc::SIGCHLD,
-                libc::SIGPIPE,
-                libc::SIGALRM,
-            ] {
-                assert_ne!(blocked & (1 << (signal - 1)), 0, "{status}");
-            }
+    let statuses = || -> Vec<String> {
+        let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten();
+        tasks
+            .filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("status")).ok())
+            .filter(|status| status.starts_with("Name:\tnervix-client"))
+            .collect()
+    };
+    // A thread has no name until it first runs.
+    let started_at = std::time::Instant::now();
+    while cfg!(target_os = "linux") && statuses().is_empty() {
+        assert!(started_at.elapsed().as_secs() < 30, "no thread started");
+        std::thread::yield_now();
+    }
+    for status in statuses() {
+        let blocked = status
+            .lines()
+            .find_map(|line| line.strip_prefix("SigBlk:\t"))
+            .unwrap();
+        let blocked = u64::from_str_radix(blocked, 16).unwrap();
+        for signal in [
+            libc::SIGINT,
+            libc::SIGTERM,
+            libc::SIGCHLD,
+            libc::SIGPIPE,
+            libc::SIGALRM,
+        ] {
+            assert_ne!(blocked & (1 << (signal - 1)), 0, "{status}");
         }
     }
-    assert!(
-        cfg!(not(target_os = "linux")) || thread_count >= 1,
-        "{thread_count}"
-    );
 }
