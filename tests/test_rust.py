@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -41,12 +42,22 @@ def run(binaries: list[tuple[Path, str, str]]) -> None:
     assert binaries
     seed = 0 if STRESS_SEED is None else STRESS_SEED + 1
     environment = {**os.environ, "PROPTEST_RNG_SEED": str(seed)}
-    failed = [
-        f"{crate.name}: {name}"
-        for crate, name, path in binaries
-        if subprocess.call([path, "--quiet"], cwd=crate, env=environment) != 0
-    ]
-    assert not failed
+    failed = []
+    for crate, name, path in binaries:
+        done = subprocess.run(
+            [path, "--quiet"],
+            cwd=crate,
+            env=environment,
+            stdout=subprocess.PIPE,
+            encoding="utf-8",
+            errors="replace",
+            check=False,
+        )
+        print(done.stdout)
+        if done.returncode != 0:
+            tests = re.findall(r"^---- (.+) stdout ----$", done.stdout, re.MULTILINE)
+            failed.append(f"{crate.name}/{name} exited with {done.returncode}: {tests}")
+    assert not failed, "; ".join(failed)
 
 
 def test_rules() -> None:
