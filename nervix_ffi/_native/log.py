@@ -126,9 +126,12 @@ class Log:
 
 def finish_reads(seconds: float) -> None:
     """Let other threads log the records that they have taken, before the exit stops them."""
+    if IN_HANDLER.get():
+        return
     reads, end = _reads.copy(), time.monotonic() + seconds
-    while reads & _reads and not IN_HANDLER.get() and time.monotonic() < end:
+    while reads & _reads and time.monotonic() < end:
         time.sleep(0.001)
+    _reads.difference_update(reads)  # Wait only once for a handler that hangs.
 
 
 def clear_log_frames() -> None:
@@ -161,9 +164,14 @@ def _log_records(unlogged: list[_Record]) -> None:
 
 
 def _log_rest(session: weakref.ref[CData], unlogged: list[_Record]) -> None:
-    if (pointer := session()) is not None:
-        unlogged += read_json(lib.nxx_session_records, pointer) or []
-    _log_records(unlogged)
+    read = object()
+    try:
+        _reads.add(read)
+        if (pointer := session()) is not None:
+            unlogged += read_json(lib.nxx_session_records, pointer) or []
+        _log_records(unlogged)
+    finally:
+        _reads.discard(read)
 
 
 def _log_record(record: _Record) -> None:

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import math
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -21,6 +22,7 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi._native import waker
 from nervix_ffi._native.call import Call, Pause
+from nervix_ffi._native.log import finish_reads
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
@@ -245,11 +247,29 @@ def test_idle_loop_logs_records(node: LoopbackNode, on_log: Any) -> None:
     asyncio.run(main())
 
 
-def test_exit_waits_for_a_record_that_a_daemon_thread_has_taken(node: LoopbackNode) -> None:
-    process = start_python(program("binding/exit_while_logging"), node.uri)
+@pytest.mark.parametrize("way", ["read", "drop"])
+def test_exit_waits_for_a_record_that_a_daemon_thread_has_taken(
+    node: LoopbackNode, way: str
+) -> None:
+    process = start_python(program("binding/exit_while_logging"), node.uri, way)
     expect_line(process, "OPEN")
     notify(node, "hello")
     assert finish(process) == ("server notice: hello\n", "")
+
+
+def test_exit_waits_once_for_a_log_handler_that_hangs(node: LoopbackNode, on_log: Any) -> None:
+    hanging, released = threading.Event(), threading.Event()
+    with connect(node) as session:
+        on_log(lambda _: (hanging.set(), released.wait()))
+        reader = BackgroundCall(session.next_notice)
+        notify(node, "hello")
+        try:
+            assert hanging.wait(TIMEOUT_S)
+            finish_reads(0)
+            BackgroundCall(lambda: finish_reads(math.inf)).result()
+        finally:
+            released.set()
+        assert reader.result().message == "hello"
 
 
 def test_log_handler_can_make_calls(node: LoopbackNode, on_log: Any) -> None:

@@ -6,6 +6,7 @@ import threading
 import time
 
 import nervix_ffi
+from nervix_ffi._native.library import lib
 
 taken = threading.Event()
 
@@ -18,8 +19,12 @@ def write_slowly(record):
 
 
 logging.getLogger("nervix_ffi").addFilter(write_slowly)
-session = nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30)
-session.execute("SHOW CLUSTER STATUS;", timeout=30)
-threading.Thread(target=session.next_event, daemon=True).start()
+uri, way = sys.argv[1:]
+sessions = [nervix_ffi.connect(uri, domain="lab", timeout=30)]
+sessions[0].execute("SHOW CLUSTER STATUS;", timeout=30)
 print("OPEN", flush=True)
+while not lib.nxx_session_has_records(sessions[0]._handle.log._session):
+    time.sleep(0.001)
+target = sessions[0].next_event if way == "read" else sessions.clear
+threading.Thread(target=target, daemon=True).start()
 taken.wait()
