@@ -257,19 +257,27 @@ def test_exit_waits_for_a_record_that_a_daemon_thread_has_taken(
     assert finish(process) == ("server notice: hello\n", "")
 
 
-def test_exit_waits_once_for_a_log_handler_that_hangs(node: LoopbackNode, on_log: Any) -> None:
+def test_exit_waits_once_for_a_thread_that_is_stuck_logging(
+    node: LoopbackNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hanging, released = threading.Event(), threading.Event()
+
+    def hang(record: logging.LogRecord) -> None:
+        if record.getMessage() == "server notice: stuck":
+            hanging.set()
+            released.wait()
+
+    monkeypatch.setattr(logging.getLogger("nervix_ffi"), "filters", [hang])
     with connect(node) as session:
-        on_log(lambda _: (hanging.set(), released.wait()))
         reader = BackgroundCall(session.next_notice)
-        notify(node, "hello")
+        notify(node, "stuck")
         try:
             assert hanging.wait(TIMEOUT_S)
             finish_reads(0)
             BackgroundCall(lambda: finish_reads(math.inf)).result()
         finally:
             released.set()
-        assert reader.result().message == "hello"
+        assert reader.result().message == "stuck"
 
 
 def test_log_handler_can_make_calls(node: LoopbackNode, on_log: Any) -> None:
