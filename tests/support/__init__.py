@@ -15,6 +15,8 @@ import pytest
 import nervix_ffi
 from nervix_ffi._data.batch import to_batch
 from nervix_ffi._data.schema import batch_schema
+from nervix_ffi._native.call import Call
+from nervix_ffi._native.deadline import _clock
 from nervix_ffi.enums import ClockEventKind, EventKind
 from nervix_ffi.testing import LoopbackNode
 
@@ -105,6 +107,35 @@ def eventually(condition: Callable[[], object], timeout: float = TIMEOUT_S) -> N
         time.sleep(0.002)
 
 
+@contextmanager
+def timeouts_paused(until: Callable[[], object] = lambda: True) -> Iterator[None]:
+    """Stop the clock of timeouts until a call is pending and `until` holds.
+
+    A short timeout then ends the wait that the test means, even if the machine stalls before it.
+    """
+    poll, pending, paused_at = Call.poll, threading.Event(), _clock.now()
+
+    def watched_poll(call: Call) -> bool:
+        if not (is_done := poll(call)):
+            pending.set()
+        return is_done
+
+    def resume() -> None:
+        try:
+            eventually(lambda: pending.is_set() and until())
+        finally:
+            patch.undo()
+
+    patch = pytest.MonkeyPatch()
+    patch.setattr(Call, "poll", watched_poll)
+    patch.setattr(_clock, "now", lambda: paused_at)
+    resumed = BackgroundCall(resume)
+    try:
+        yield
+    finally:
+        resumed.result()
+
+
 def wait_for_restore(
     node: LoopbackNode, subscriptions: int = 1, replies: int | None = None
 ) -> None:
@@ -133,6 +164,11 @@ def count_executions(node: LoopbackNode, reference: str | None) -> int:
     """Count how often the node executed the command with this reference."""
     number: int = counts(node)["executed"].get(reference, 0)
     return number
+
+
+def was_refused(node: LoopbackNode) -> bool:
+    """Whether a client has tried to connect during an outage."""
+    return bool(counts(node)["connections"]["refused"])
 
 
 def next_event(source: nervix_ffi.Subscription) -> nervix_ffi.Event:

@@ -8,7 +8,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackError, LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, counts
+from tests.support import DOMAIN, TIMEOUT_S, counts, timeouts_paused, was_refused
 
 SCHEMA = "CREATE SCHEMA made (id U32);"
 RELAY = "CREATE RELAY made_rows SCHEMA made UNBRANCHED;"
@@ -45,7 +45,11 @@ def leave_unreverted(
     node: LoopbackNode, session: nervix_ffi.Session, domain: str | None = None
 ) -> nervix_ffi.Transaction:
     """Raise in a transaction block during an outage. The caller must end the outage."""
-    with pytest.raises(ZeroDivisionError), session.transaction(domain, timeout=1.0) as tx:  # noqa: PT012
+    with (  # noqa: PT012
+        timeouts_paused(until=lambda: was_refused(node)),
+        pytest.raises(ZeroDivisionError),
+        session.transaction(domain, timeout=1.0) as tx,
+    ):
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("accept", mode="refuse")
         node.control("cut", how="abort")

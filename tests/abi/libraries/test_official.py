@@ -19,7 +19,7 @@ import pytest
 from nervix_ffi.testing import LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS
 from tests.abi.libraries.test_portable import find_schemas
-from tests.support import TIMEOUT_S, BackgroundCall, wait
+from tests.support import TIMEOUT_S, BackgroundCall, eventually, wait
 from tests.support.programs import program, run_python
 
 pytestmark = pytest.mark.parametrize("nervix", GENERATIONS, indirect=True)
@@ -292,6 +292,7 @@ def test_imitation_reconnects_only_in_a_call(node: LoopbackNode, session: Any) -
     with session.open_producer("till") as till:
         till.send(ROWS)
         node.control("cut")
+        eventually(lambda: till.state.name == "INTERRUPTED")
         time.sleep(0.3)  # The bundled library would reconnect at once.
         assert (till.state.name, node.counts()["sessions"]["open"]) == ("INTERRUPTED", 0)
         assert till.send(ROWS, timeout=TIMEOUT_S).completed

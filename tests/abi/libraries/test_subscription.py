@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-from tests.support import TIMEOUT_S, BackgroundCall, wait
+from tests.support import TIMEOUT_S, BackgroundCall, eventually, wait
 
 pytestmark = pytest.mark.usefixtures("patient_clean_up")
 
@@ -46,7 +46,10 @@ def test_ways_of_reading_mix(node: LoopbackNode, session: Any) -> None:
 
 def test_unread_events_are_kept(node: LoopbackNode, session: Any) -> None:
     with session.subscribe("sales") as sales, session.open_producer("till") as till:
-        for _ in range(100):
+        for sent in range(0, 400, len(ROWS)):
+            # Another library overflows if the adapter's thread falls 32 events behind.
+            if queue := getattr(sales._cursor, "_queue", None):
+                eventually(lambda sent=sent: queue.last.end >= sent - 16 * len(ROWS))
             till.send(ROWS)
         rows = sales.rows(idle_timeout=TIMEOUT_S)
         assert [next(rows) for _ in range(400)] == ROWS * 100

@@ -23,8 +23,8 @@ def interrupt(call: Callable[[], object], complete: Callable[[], object]) -> Non
         complete()
 
     timer = threading.Timer(0.06, send)
-    timer.start()
-    with pytest.raises(KeyboardInterrupt):
+    with pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        timer.start()
         call()
     timer.join()
 
@@ -44,6 +44,7 @@ with LoopbackNode(load=SHOP_GRAPH) as node, connect(node.uri, domain="shop") as 
             consumer.next(timeout=30).ack()
             node.control("delay", kind="SubmitBatchRequest", when="after")
             submission = producer.submit(ROWS)
+            node.wait(held=1)
             interrupt(submission.result, lambda: node.control("release"))
             assert submission.result(timeout=30).completed
             consumer.next(timeout=30).ack()

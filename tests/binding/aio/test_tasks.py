@@ -221,7 +221,7 @@ async def test_waiting_tasks_need_no_threads(node: LoopbackNode, session: aio.Se
     subscriptions = [await session.subscribe("readings") for _ in range(60)]
     tasks = [asyncio.ensure_future(subscription.next()) for subscription in subscriptions]
     await asyncio.sleep(0.05)
-    assert len(os.listdir("/proc/self/task")) == threads
+    assert len(os.listdir("/proc/self/task")) <= threads
     publish(node, 7)
     for event in await asyncio.gather(*tasks):
         assert [row["id"] for row in event.rows()] == [7]

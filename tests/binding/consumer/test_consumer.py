@@ -21,6 +21,7 @@ from tests.support import (
     count_requests,
     counts,
     node_with,
+    timeouts_paused,
     wait,
 )
 from tests.support.endpoints import (
@@ -241,7 +242,7 @@ def test_branch_fingerprints(node: LoopbackNode, session: nervix_ffi.Session) ->
 def test_abandoned_read_is_reused(
     node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
-    with pytest.raises(nervix_ffi.DeadlineError):
+    with timeouts_paused(), pytest.raises(nervix_ffi.DeadlineError):
         receiver.next(timeout=0.05)
     wait(node, parked_reads=1)
     feed.submit(rows(1), timeout=TIMEOUT_S)

@@ -16,6 +16,7 @@ from tests.support import (
     connect,
     count_requests,
     node_with,
+    timeouts_paused,
     wait,
 )
 from tests.support.endpoints import (
@@ -155,7 +156,8 @@ def test_model_mismatch_ends_run_and_rejects_nothing(node, session):
 
 def test_idle_timeout_ends_a_loop_only_while_connected(node, session):
     with consumer(session, "single") as worker:
-        assert list(worker.deliveries(idle_timeout=0.01)) == []
+        with timeouts_paused():
+            assert list(worker.deliveries(idle_timeout=0.01)) == []
         node.control("delay", kind="OpenEmitterRequest", when="before")
         execute(node, "STOP;")
         wait(node, held=1)

@@ -17,6 +17,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
+    REQUEST_TIMEOUT_S,
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
     BackgroundCall,
@@ -156,7 +157,7 @@ def test_download_retries_after_disconnect_and_read_failure(
 @pytest.mark.blocking_only
 @pytest.mark.rule("A-6", "A-7", "D-4")
 def test_stalled_download_restarts(node: LoopbackNode, target: Path) -> None:
-    with connect(node, request_timeout=0.5, retry_timeout=RETRY_TIMEOUT_S) as session:
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S, retry_timeout=RETRY_TIMEOUT_S) as session:
         node.control("call", kind="DownloadBackup", hold=True, frames=3)
         assert backup(session, target).backup is not None
         assert calls(node, "DownloadBackup") == 2

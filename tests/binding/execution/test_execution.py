@@ -20,6 +20,7 @@ from tests.support import (
     count_executions,
     count_requests,
     counts,
+    timeouts_paused,
     wait,
 )
 
@@ -132,7 +133,10 @@ def test_abandoned_command_takes_effect_once(
     node.control("delay", when="after")
     execution = session.prepare(CREATE)
     if way == "deadline":
-        with pytest.raises(nervix_ffi.DeadlineError) as caught:
+        with (
+            timeouts_paused(until=lambda: counts(node)["held"]),
+            pytest.raises(nervix_ffi.DeadlineError) as caught,
+        ):
             execution.run(timeout=0.5)
     else:
         cancel = nervix_ffi.CancelToken()
@@ -156,7 +160,10 @@ def test_late_reply_does_not_complete_another_request(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", when="after")
-    with pytest.raises(nervix_ffi.DeadlineError):
+    with (
+        timeouts_paused(until=lambda: counts(node)["held"]),
+        pytest.raises(nervix_ffi.DeadlineError),
+    ):
         session.execute(CREATE, timeout=0.5)
     node.control("release")
     for _ in range(5):
@@ -298,7 +305,10 @@ def test_expired_reference_is_uncertain(node: LoopbackNode) -> None:
     node.control("drop_reply")
     with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
         execution = session.prepare(CREATE)
-        with pytest.raises(nervix_ffi.DeadlineError):
+        with (
+            timeouts_paused(until=lambda: count_executions(node, execution.reference)),
+            pytest.raises(nervix_ffi.DeadlineError),
+        ):
             execution.run(timeout=0.5)
         node.control("expire", reference=execution.reference)
         with pytest.raises(nervix_ffi.errors.ReferenceExpired) as caught:

@@ -16,7 +16,9 @@ from tests.support import (
     count_requests,
     publish,
     read_ids,
+    timeouts_paused,
     wait,
+    was_refused,
 )
 from tests.support.messages import (
     MAY_HAVE_EFFECT,
@@ -112,7 +114,10 @@ def test_plain_command_is_not_retried_in_transaction(
         lost = first.prepare(LATER)
         node.control("cut", how="abort", when="before", **(OUTCOME if arrived else REQUEST))
         node.control("accept", mode="refuse")
-        with pytest.raises(nervix_ffi.DeadlineError):
+        with (
+            timeouts_paused(until=lambda: was_refused(node)),
+            pytest.raises(nervix_ffi.DeadlineError),
+        ):
             lost.run(timeout=0.5)
         node.control("accept", mode="accept")
         with pytest.raises(ZeroDivisionError), session.transaction(timeout=TIMEOUT_S) as tx:  # noqa: PT012
@@ -218,7 +223,10 @@ def orphaned_execution(node: LoopbackNode, operation: str, arrived: bool) -> ner
         execution = first.prepare(f"{LATER} {query}" if "without" in operation else query)
         node.control("cut", how="abort", when="before", **(OUTCOME if arrived else REQUEST))
         node.control("accept", mode="refuse")
-        with pytest.raises(nervix_ffi.DeadlineError):
+        with (
+            timeouts_paused(until=lambda: was_refused(node)),
+            pytest.raises(nervix_ffi.DeadlineError),
+        ):
             execution.run(timeout=0.5)
     node.control("accept", mode="accept")
     return execution
@@ -231,7 +239,10 @@ def test_previously_prepared_commit_is_recovered(node: LoopbackNode, session: Se
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("cut", how="abort", when="before", **OUTCOME)
         node.control("accept", mode="refuse")
-        with pytest.raises(nervix_ffi.DeadlineError):
+        with (
+            timeouts_paused(until=lambda: was_refused(node)),
+            pytest.raises(nervix_ffi.DeadlineError),
+        ):
             early.run(timeout=0.5)
         node.control("accept", mode="accept")
     assert tx.finished

@@ -28,9 +28,11 @@ from tests.support import (
     connect,
     count_executions,
     count_requests,
+    counts,
     is_gap,
     next_event,
     node_with,
+    timeouts_paused,
     wait,
 )
 from tests.support.endpoints import (
@@ -300,7 +302,8 @@ def test_unsent_command_is_reported_as_unsent(node: LoopbackNode) -> None:
         # After the gap, the client knows that it is disconnected and sends nothing.
         assert is_gap(next_event(readings), EventKind.INTERRUPTED)
         execution = session.prepare(CREATE)
-        error = capture_error(lambda: execution.run(timeout=0.1))
+        with timeouts_paused():
+            error = capture_error(lambda: execution.run(timeout=0.1))
         assert isinstance(error, nervix_ffi.DeadlineError)
         assert re.search(NOT_SENT, str(error))
         error = capture_error(lambda: execution.run(timeout=TIMEOUT_S))
@@ -338,7 +341,8 @@ def test_interrupted_settlement_is_uncertain(node: LoopbackNode, scenario: str, 
         receiver, delivery = delivered(node, session)
         node.control("delay", kind="SettleEmitterBatchRequest", when=when)
         if scenario == "deadline":
-            error = capture_error(lambda: delivery.ack(timeout=0.5))
+            with timeouts_paused(until=lambda: counts(node)["held"]):
+                error = capture_error(lambda: delivery.ack(timeout=0.5))
             assert isinstance(error, nervix_ffi.DeadlineError)
         else:
             token = nervix_ffi.CancelToken()
@@ -361,7 +365,8 @@ def test_interrupted_settlement_after_reconnect(node: LoopbackNode, when: str) -
     with connect(node) as session:
         receiver, delivery = delivered(node, session)
         node.control("delay", kind="SettleEmitterBatchRequest", when=when)
-        capture_error(lambda: delivery.ack(timeout=0.5))
+        with timeouts_paused(until=lambda: counts(node)["held"]):
+            capture_error(lambda: delivery.ack(timeout=0.5))
         node.control("cut", how="abort")
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         error = capture_error(lambda: delivery.ack(timeout=TIMEOUT_S))
@@ -453,7 +458,8 @@ def test_submission_stays_in_flight_after_interrupted_wait(node: LoopbackNode) -
     with connect(node) as session:
         receiver = consumer(session)
         sender = producer(session, "gated")
-        error = capture_error(lambda: sender.send(rows(1), timeout=0.5))
+        with timeouts_paused(until=lambda: count_requests(node, "SubmitBatchRequest")):
+            error = capture_error(lambda: sender.send(rows(1), timeout=0.5))
         assert isinstance(error, nervix_ffi.DeadlineError)
         assert not re.search(CLAIMS_CERTAINTY, str(error))
         submission = error.submission

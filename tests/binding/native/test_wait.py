@@ -90,8 +90,9 @@ class TestIdleWait:
         monkeypatch.setattr("nervix_ffi._native.deadline._clock.now", time.perf_counter)
         with connect(node) as session:
             call = partial(getattr(session, method), timeout=0.4, cancel=nervix_ffi.CancelToken())
+            polls.clear()
             with pytest.raises(nervix_ffi.DeadlineError):
-                self.start(polls, call).result()
+                BackgroundCall(call).result()
         assert len(polls) <= 4
 
     def test_ends_on_cancel(self, node: LoopbackNode, polls: list[bool], method: str) -> None:

@@ -33,6 +33,7 @@ from tests.support import (
     counts,
     eventually,
     node_with,
+    timeouts_paused,
     wait,
 )
 from tests.support.endpoints import (
@@ -472,7 +473,10 @@ def test_credit_limits_batches_in_flight(node: LoopbackNode, session: nervix_ffi
         narrow.submit(rows(1), timeout=TIMEOUT_S),
         narrow.submit(rows(2), timeout=TIMEOUT_S),
     )
-    with pytest.raises(nervix_ffi.DeadlineError, match=r"consumer.*credit_batches") as caught:
+    with (
+        timeouts_paused(),
+        pytest.raises(nervix_ffi.DeadlineError, match=r"consumer.*credit_batches") as caught,
+    ):
         narrow.submit(rows(3), timeout=0.05)
     assert caught.value.submission is None
     wait(node, batches={"exactly": 2})

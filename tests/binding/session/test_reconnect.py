@@ -183,28 +183,22 @@ def test_refused_restoration_is_reported_and_retried(
         override_reply(node, "AttachDomainClockRequest", "RequestFailed", count=refusals)
         for kind in ("OpenIngestorRequest", "OpenEmitterRequest"):
             override_reply(node, kind, "EndpointUnavailable", count=refusals)
-        # Read concurrently, because unread failures are coalesced.
-        events = BackgroundCall(lambda: [next_event(subscription) for _ in range(1 + refusals)])
-        clock_events = BackgroundCall(
-            lambda: [clock.next(timeout=TIMEOUT_S) for _ in range(1 + refusals + 1)]
-        )
         node.control("cut", how="abort")
         with pytest.raises(InterruptedReadError):
             receiver.next(timeout=TIMEOUT_S)
         delivery = BackgroundCall(lambda: take(receiver))
         submission = sender.submit(rows(1), timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed
-        gap, *failures = events.result()
-        assert is_gap(gap, EventKind.INTERRUPTED)
-        assert [event.kind for event in failures] == [EventKind.RESTORATION_FAILED] * refusals
-        assert all("not now" in str(event) for event in failures)
-        *gaps, changed = clock_events.result()
-        assert [gap.kind for gap in gaps] == [
-            ClockEventKind.INTERRUPTED,
-            *[ClockEventKind.RESTORATION_FAILED] * refusals,
-        ]
-        assert isinstance(changed, ClockChanged)
-        wait(node, subscriptions={"exactly": 1}, consumers={"exactly": 1}, parked_reads=1)
+        wait(node, subscriptions={"exactly": 1}, clocks=1, consumers={"exactly": 1}, parked_reads=1)
+        for kind in ("SubscribeRequest", "AttachDomainClockRequest"):
+            assert count_requests(node, kind) == 1 + refusals + 1
+        # Unread failures are coalesced.
+        assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
+        assert is_gap(failure := next_event(subscription), EventKind.RESTORATION_FAILED)
+        assert "not now" in str(failure)
+        assert is_gap(clock.next(timeout=TIMEOUT_S), ClockEventKind.INTERRUPTED)
+        assert is_gap(clock.next(timeout=TIMEOUT_S), ClockEventKind.RESTORATION_FAILED)
+        assert isinstance(clock.next(timeout=TIMEOUT_S), ClockChanged)
         publish(node, 2)
         assert row_ids(next_event(subscription)) == [2]
         with producer(session, "gated") as gated_producer:

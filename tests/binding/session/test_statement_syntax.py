@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 import nervix_ffi
 from nervix_ffi.enums import Disposition
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, BackgroundCall, count_requests
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    BackgroundCall,
+    count_requests,
+    timeouts_paused,
+    was_refused,
+)
 from tests.support.transactions import (
     LATER,
     SCHEMA,
@@ -97,25 +106,24 @@ def test_commit_applies_once(
     commit = spelled(template, "COMMIT")
     with session.transaction(timeout=TIMEOUT_S) as tx:
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        if by == "execution":
+            run = session.prepare(commit).run
+        else:
+            run = partial((tx if by == "transaction" else session).execute, commit)
         if lost:
             # The request is lost, but the block must still exit normally.
             node.control("cut", how="abort", direction="in", when="before", kind="CommandRequest")
             node.control("accept", mode="refuse")
-        timeout = 0.2 if lost else TIMEOUT_S
-        try:
-            if by == "transaction":
-                assert tx.execute(commit, timeout=timeout).completed
-            elif by == "session":
-                assert session.execute(commit, timeout=timeout).completed
-            else:
-                execution = session.prepare(commit)
-                assert execution.run(timeout=timeout).completed
-            assert not lost
+            with (
+                timeouts_paused(until=lambda: was_refused(node)),
+                pytest.raises(nervix_ffi.DeadlineError) as caught,
+            ):
+                run(timeout=0.05)
+            reference = caught.value.reference
+            node.control("accept", mode="accept")
+        else:
+            assert run(timeout=TIMEOUT_S).completed
             assert tx.finished
-        except nervix_ffi.DeadlineError as failure:
-            assert lost
-            reference = failure.reference
-        node.control("accept", mode="accept")
     assert tx.finished
     assert count_applied(node) == {append.reference: 1}
     assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]

@@ -22,6 +22,7 @@ from tests.support import (
     next_event,
     publish,
     read_ids,
+    timeouts_paused,
     wait,
 )
 
@@ -101,9 +102,11 @@ def test_unavailable_auth_is_retried(node: LoopbackNode) -> None:
 @pytest.mark.rule("T-5", "T-8")
 def test_unavailable_auth_times_out(node: LoopbackNode) -> None:
     node.control("auth", answer="unavailable", count=100_000)
-    with pytest.raises(nervix_ffi.DeadlineError):
+    with (
+        timeouts_paused(until=lambda: counts(node)["calls"]["unavailable"] >= 2),
+        pytest.raises(nervix_ffi.DeadlineError),
+    ):
         connect(node, timeout=0.5)
-    assert counts(node)["calls"]["unavailable"] >= 2
 
 
 @pytest.mark.rule("T-8", "D-4")

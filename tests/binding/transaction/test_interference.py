@@ -4,13 +4,22 @@ from __future__ import annotations
 
 import gc
 import weakref
+from contextlib import nullcontext
 
 import pytest
 
 import nervix_ffi
 from nervix_ffi.enums import Disposition
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, BackgroundCall, connect, count_executions, wait
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    BackgroundCall,
+    connect,
+    count_executions,
+    timeouts_paused,
+    wait,
+)
 from tests.support.messages import (
     NOT_SENT,
 )
@@ -56,7 +65,8 @@ def test_uncertain_revert_prevents_commit(node: LoopbackNode, session: Session, 
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         if lost:
             node.control("drop_reply", kind="CommandRequest")
-        with pytest.raises(nervix_ffi.DeadlineError):
+        reverted = timeouts_paused(until=lambda: transactions(node)[0]["state"] == "REVERTED")
+        with reverted if lost else nullcontext(), pytest.raises(nervix_ffi.DeadlineError):
             tx.revert(timeout=0.2 if lost else 0)
         if lost:
             with pytest.raises(nervix_ffi.InvalidArgumentError, match="REVERT"):
@@ -175,7 +185,7 @@ def test_errors_do_not_keep_session_alive(node: LoopbackNode, how: str) -> None:
                 pytest.fail("it began")
         elif how == "not sent":
             leave_unreverted(node, session)
-            with pytest.raises(nervix_ffi.DeadlineError, match=NOT_SENT):
+            with timeouts_paused(), pytest.raises(nervix_ffi.DeadlineError, match=NOT_SENT):
                 session.execute(LATER, timeout=0.05)
             node.control("accept", mode="accept")
             session.execute(LATER, timeout=TIMEOUT_S)

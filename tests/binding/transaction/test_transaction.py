@@ -23,6 +23,7 @@ from tests.support import (
     publish,
     read_ids,
     seeds,
+    timeouts_paused,
     wait,
 )
 from tests.support.programs import program, run_python
@@ -119,7 +120,11 @@ def test_begin_timeout_leaves_no_transaction(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="CommandRequest", when="after", millis=1500)
-    with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
+    with (
+        timeouts_paused(),
+        pytest.raises(nervix_ffi.DeadlineError),
+        session.transaction(timeout=0.5),
+    ):
         pytest.fail("it began")
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
     assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]

@@ -10,7 +10,16 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, RETRY_TIMEOUT_S, TIMEOUT_S, connect, count_requests, counts
+from tests.support import (
+    DOMAIN,
+    RETRY_TIMEOUT_S,
+    TIMEOUT_S,
+    connect,
+    count_requests,
+    counts,
+    timeouts_paused,
+    was_refused,
+)
 from tests.support.messages import (
     NOT_SENT,
 )
@@ -104,9 +113,13 @@ def test_command_after_uncertain_commit(node: LoopbackNode, arrived: bool, again
 def test_command_after_uncertain_begin(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("cut", when="before", how="abort", direction="out", kind="CommandOutcome")
     node.control("accept", mode="refuse")
-    with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
+    with (
+        timeouts_paused(until=lambda: was_refused(node)),
+        pytest.raises(nervix_ffi.DeadlineError),
+        session.transaction(timeout=0.5),
+    ):
         pytest.fail("it began")
-    with pytest.raises(nervix_ffi.DeadlineError, match=NOT_SENT):
+    with timeouts_paused(), pytest.raises(nervix_ffi.DeadlineError, match=NOT_SENT):
         session.execute(LATER, timeout=0.5)
     node.control("accept", mode="accept")
     with session.transaction(timeout=TIMEOUT_S) as tx:

@@ -34,7 +34,17 @@ from tests.programs.verdicts.helpers import (
     resume,
     suspend,
 )
-from tests.support import DOMAIN, TIMEOUT_S, connect, count_executions, eventually, finish, wait
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    connect,
+    count_executions,
+    counts,
+    eventually,
+    finish,
+    timeouts_paused,
+    wait,
+)
 from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
 from tests.support.programs import program, start_python
 
@@ -346,7 +356,8 @@ def test_command_verdicts(session: nervix_ffi.Session, journal: WriteJournal) ->
 def test_command_is_recovered_after_restart(node: LoopbackNode, path: Path) -> None:
     node.control("drop_reply", kind="CommandRequest")
     with connect(node) as session, WriteJournal(path) as journal:
-        write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0.5)
+        with timeouts_paused(until=lambda: counts(node)["executed"]):
+            write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0.5)
         session.close()
         with pytest.raises(nervix_ffi.DeadlineError):
             write.wait(timeout=0)
