@@ -270,6 +270,7 @@ def test_unread_events_are_bounded(
     with session.subscribe("sales") as sales:
         for _ in range(40):
             node.publish("sales", ROWS, domain="shop")
+            eventually(lambda: sales._cursor._queue.last.end)  # An overflow would drop the first.
         session.execute("SHOW CLUSTER STATUS;")
         assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
         assert sales.next(timeout=TIMEOUT_S).kind.name == "CONSUMER_OVERFLOW"
