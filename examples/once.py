@@ -1,24 +1,19 @@
-"""Retry a command until its outcome is known, without applying it twice."""
+"""Run a command once, even if its reply is lost."""
 
-import time
+import sys
 
 import nervix_ffi
 
-RETRYABLE = (
-    nervix_ffi.UncertainError,
-    nervix_ffi.DeadlineError,
-    nervix_ffi.ConnectError,
-    nervix_ffi.TransportError,
-)
+QUERY = "CREATE SCHEMA refund (item STRING, cents I64);"
 
-with nervix_ffi.connect(domain="shop") as session:
-    command = session.prepare("CREATE SCHEMA refund (item STRING, cents I64);")
-    while True:
-        try:
-            print(command.run(timeout=10).disposition)
-            break
-        except (nervix_ffi.ReferenceExpired, nervix_ffi.MalformedRequest):
-            raise  # No retry can recover the outcome.
-        except RETRYABLE as error:  # The next run() recovers the outcome.
-            print(error)
-            time.sleep(1)
+# To finish an earlier run, pass the reference that it printed.
+reference = sys.argv[1] if len(sys.argv) > 1 else None
+
+# The session reconnects and recovers the outcome for up to ten minutes.
+with nervix_ffi.connect(domain="shop", retry_timeout=600) as session:
+    command = session.prepare(QUERY, reference=reference)
+    try:
+        print(command.run().disposition)
+    except nervix_ffi.UncertainError as error:
+        # Without its reference, another run could apply the command twice.
+        sys.exit(f"{error}\nIts reference is {command.reference}")

@@ -37,6 +37,8 @@ class Error(Exception):
     submission: Submission | aio.Submission | None = None
     refusal: OpenRefusal | int | None = None
     load_result: LoadResult | None = None
+    #: What ended a command's call, if the library has judged whether the command may have run.
+    _problem: str | None = None
 
     def __str__(self) -> str:
         # The message may contain untrusted text from the server.
@@ -117,15 +119,26 @@ class TransportError(Error):
 
 
 class UncertainError(Error):
-    """The command's outcome is unknown (Client manual, B-1).
+    """A command, a batch or a settlement may have taken effect (Client manual, B-1).
 
-    Recover it with ``execution.run()``. A new execution could apply the command twice.
+    Every error that ends the wait for an outcome is one. After a timeout, a token, a close or a
+    violation of the protocol, it is also a DeadlineError, CancelledError, ClosedError or
+    ProtocolError. Nothing is run again unless you do so:
+
+    * **A command:** ``error.execution.run()`` returns its outcome. Calling ``execute`` again could
+      apply it twice. After a ClosedError, pass ``error.reference`` to ``prepare`` in a new session.
+    * **A batch:** unless this is OutcomeUnknown, wait again with ``result`` or ``flush``, or read
+      ``error.load_result``. Resend unknown rows only if their effects are idempotent.
+    * **A settlement:** expect a redelivery. After a timeout or a token, you can settle again.
+
+    ``execution`` is None for a batch and a settlement. An error of another class can follow effects
+    too, but they are known: see ProcessingFailed and ``Producer.load``.
 
     Attributes:
-        outcome: The server's reply, if there was one.
+        outcome: The reply to a command, if there was one, or the outcome of an OutcomeUnknown.
     """
 
-    outcome: Outcome | None = None
+    outcome: Outcome | SubmissionOutcome | None = None
 
 
 class ReferenceExpired(UncertainError):
@@ -151,16 +164,13 @@ class RejectedError(Error):
 
 
 class DeadlineError(Error, TimeoutError):
-    """The timeout expired.
-
-    A command may still have run. Recover its outcome with ``execution.run()``.
-    """
+    """The timeout expired. If the call waited for an outcome, this is also an UncertainError."""
 
 
 class CancelledError(Error):
     """A ``CancelToken`` ended the call. This is not ``asyncio.CancelledError``.
 
-    A command may still have run. Recover its outcome with ``execution.run()``.
+    If the call waited for an outcome, this is also an UncertainError.
     """
 
 
@@ -172,7 +182,10 @@ class EventOverflowError(Error):
 
 
 class ProtocolError(Error):
-    """The server violated the protocol. If that ended the connection, the next call reconnects."""
+    """The server violated the protocol. If that ended the connection, the next call reconnects.
+
+    If the call waited for an outcome, this is also an UncertainError.
+    """
 
 
 class TypeMismatchError(Error, TypeError):
@@ -183,16 +196,15 @@ class TypeMismatchError(Error, TypeError):
 
 
 class ClosedError(Error):
-    """The object was closed. Open a new one.
+    """The object was closed, or its session has ended. Open a new one.
 
-    A command in flight may have run. Recover it in another session with ``Session.prepare``.
+    If the call waited for an outcome, this is also an UncertainError.
+
+    Attributes:
+        unauthenticated: Whether the session ended because a reconnect's credentials were refused.
     """
 
-    def __str__(self) -> str:
-        if self.reference is None:
-            return super().__str__()
-        recovery = f"in another session, run prepare(query, reference={self.reference!r})"
-        return f"{super().__str__()}. The command may have happened; {recovery}"
+    unauthenticated: bool = False
 
 
 class SubscriptionEndedError(ClosedError):
@@ -306,7 +318,10 @@ class NotAdmitted(BatchFailed):
 
 
 class ProcessingFailed(BatchFailed):
-    """The graph failed to process the batch. It may have had partial effects."""
+    """The graph failed to process the batch. It may have had partial effects.
+
+    This is not an UncertainError, because the outcome is known. Resending it can repeat effects.
+    """
 
     def __str__(self) -> str:
         if self.outcome.failure != ProcessingFailure.ACK_TIMED_OUT:
@@ -315,8 +330,10 @@ class ProcessingFailed(BatchFailed):
         return f"{super().__str__()}\nHint: the likely cause is {cause}"
 
 
-class OutcomeUnknown(BatchFailed):
+class OutcomeUnknown(BatchFailed, UncertainError):
     """The batch may have had effects. Resend it only if its effects are idempotent."""
+
+    outcome: SubmissionOutcome
 
 
 class SettlementFailed(Error):

@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 import nervix_ffi
+from nervix_ffi._native import log
 from nervix_ffi.testing import DemoShop, LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS, build_imitations
 from tests.conformance.wire import reader
@@ -130,7 +131,9 @@ def pytest_sessionfinish() -> None:
 
 
 def pytest_runtest_setup(item: pytest.Function) -> None:
-    """Skip the tests that cannot run on Windows."""
+    """Finalize what earlier tests have left, and skip the tests that cannot run on Windows."""
+    if log._logs:  # Whatever can warn when it is collected holds its session's log.
+        gc.collect()
     if sys.platform == "win32":
         if item.get_closest_marker("unix"):
             pytest.skip("needs Unix signals, fork, permissions, terminals or /proc")

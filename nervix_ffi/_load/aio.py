@@ -14,6 +14,7 @@ from nervix_ffi._load.result import LoadRecord, LoadResult, Resend, attach_resul
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.log import logger
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.submission import batch_error, least_certain
 from nervix_ffi.aio._concurrency import call_back, check_callback, to_thread
 from nervix_ffi.aio._in_flight import InFlight
@@ -58,7 +59,7 @@ async def load(
     async def collect(*, wait: bool) -> None:
         nonlocal warn_at, has_new_failures
         if wait:
-            finished = [await batches.next(timeout=deadline.remaining(), cancel=cancel)]
+            finished = [await batches._next(deadline)]
         else:
             finished = batches.poll()
         record.resolve(finished)
@@ -155,6 +156,8 @@ async def _interrupt_load(
         raise
     finally:
         result = record.result(reader.position, interrupted=True)
+        if result.counts.unknown:
+            mark_uncertain(error)
         while raised:
             attach_result(raised.pop(), result)
         if result.ranges:

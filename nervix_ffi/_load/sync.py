@@ -15,6 +15,7 @@ from nervix_ffi._load.sync_reader import BatchReader
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.log import logger
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.submission import batch_error, least_certain
 from nervix_ffi._sync.concurrency import call_back, check_callback, to_thread
 from nervix_ffi._sync.in_flight import InFlight
@@ -59,7 +60,7 @@ def load(
     def collect(*, wait: bool) -> None:
         nonlocal warn_at, has_new_failures
         if wait:
-            finished = [batches.next(timeout=deadline.remaining(), cancel=cancel)]
+            finished = [batches._next(deadline)]
         else:
             finished = batches.poll()
         record.resolve(finished)
@@ -156,6 +157,8 @@ def _interrupt_load(
         raise
     finally:
         result = record.result(reader.position, interrupted=True)
+        if result.counts.unknown:
+            mark_uncertain(error)
         while raised:
             attach_result(raised.pop(), result)
         if result.ranges:

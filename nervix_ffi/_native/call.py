@@ -9,7 +9,7 @@ from contextlib import suppress
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, lib
-from nervix_ffi._native.log import Log, clear_log_frames
+from nervix_ffi._native.log import Log
 from nervix_ffi._native.marshal import NULL, check
 from nervix_ffi._native.waker import Waiters, Waker
 from nervix_ffi.errors import CancelledError, ClosedError, Error, InterruptedReadError
@@ -41,7 +41,6 @@ class Wait:
         """Let go of every native object now, because a traceback may keep this one alive."""
         self.token = NULL
         self._leave()
-        clear_log_frames()
 
     def _is_cancelled(self) -> bool:
         cancel = self._deadline.cancel
@@ -141,7 +140,9 @@ class Call(Wait):
             error.__traceback__ = None
             handle = self._handle
             if isinstance(error, CancelledError) and handle is not None and handle.closed:
-                message = f"the {handle.label} was closed while the call waited: {error}"
+                # A command's advice, to run it again, would not work on a closed session.
+                detail = "" if error._problem else f": {error}"
+                message = f"the {handle.label} was closed while the call waited{detail}"
                 raise ClosedError(message) from None
             raise error
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from nervix_ffi._native.library import CData
-from nervix_ffi._native.log import Log, clear_log_frames
+from nervix_ffi._native.log import Log
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi._util.pickling import refuse_pickling
 from nervix_ffi.errors import ClosedError
@@ -17,13 +17,13 @@ TOKEN: Final = object()
 class Handle:
     """A native object that can be closed. It is freed after its last call has returned."""
 
-    __slots__ = ("_log", "_pointer", "label", "waiters")
+    __slots__ = ("_pointer", "label", "log", "waiters")
 
-    def __init__(self, label: str, pointer: CData, log: Log | Handle | None = None) -> None:
+    def __init__(self, label: str, pointer: CData, log: Log | None = None) -> None:
         self.label = label
         self._pointer: CData | None = pointer
-        #: A log keeps its session connected, so a handle that is never closed borrows another's.
-        self._log = log
+        #: The session's log, drained after each call.
+        self.log = log
         #: Its pending calls.
         self.waiters = Waiters()
 
@@ -39,11 +39,6 @@ class Handle:
         return pointer
 
     @property
-    def log(self) -> Log | None:
-        """The session's log, drained after each call."""
-        return getattr(self._log, "log", self._log)  # type: ignore[arg-type]
-
-    @property
     def closed(self) -> bool:
         return self._pointer is None
 
@@ -54,15 +49,10 @@ class Handle:
 
     def read_log(self) -> None:
         """Forward the session's new log records."""
-        try:
-            if (log := self.log) is not None:
-                log.read()
-        except BaseException:
-            log = None
-            clear_log_frames()
-            raise
+        if self.log is not None:
+            self.log.read()
 
     def close(self) -> None:
         """Cancel the pending calls. Thread-safe and non-blocking."""
-        self._pointer = self._log = None
+        self._pointer = None
         self.waiters.wake()

@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import json
 import logging
-import sys
 import time
-import weakref
 from collections import deque
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
-from traceback import walk_tb
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from nervix_ffi._native.atomic import take_first
 from nervix_ffi._native.library import CData, lib
-from nervix_ffi._native.marshal import check, read_json, read_text
+from nervix_ffi._native.marshal import check, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.waker import Waiters
-from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi._util.text import one_line
 from nervix_ffi._util.times import Timestamp
 from nervix_ffi.errors import Error
@@ -34,9 +31,8 @@ IN_HANDLER = ContextVar("in_handler", default=False)
 #: A record of ``nxx_session_records``.
 _Record = dict[str, Any]
 
-#: An object for each read that may have taken records and not logged them yet.
-_reads: set[object] = set()
-register_at_fork(after_in_child=_reads.clear)
+#: The logs that exist. Unlike a WeakSet, it can be copied while another thread adds one.
+_logs: WeakKeyDictionary[Log, None] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True)
@@ -68,10 +64,12 @@ class Notice:
 
 
 class Log:
-    """A session's log. Calls drain it, also while they wait, and so does its finalizer."""
+    """A session's log. Calls and the exit drain it. It does not keep the session connected."""
 
     def __init__(self, session: CData) -> None:
-        self._session = session
+        weak = Owner("nx_session", lib.nx_session_free)
+        check(lib.nxx_session_weak_handle(session, weak.address))
+        self._session = weak.pointer
         self.notices: deque[Notice] = deque(maxlen=MAX_NOTICES)
         self.notices_dropped = 0
         #: The calls that wait for a notice.
@@ -80,22 +78,15 @@ class Log:
         self._unlogged: list[_Record] = []
         #: Records that an interrupted call had taken but not yet parsed.
         self._missed: deque[Owner] = deque()
-        # A finalizer that Ctrl-C interrupts keeps its arguments, so they must not own the session.
-        weakref.finalize(self, _log_rest, weakref.ref(session), self._unlogged)
+        _logs[self] = None
 
     def read(self) -> None:
         """Log the new records, and keep the notices among them."""
-        if not (self._missed or self._unlogged or lib.nxx_session_has_records(self._session)):
-            return
-        read = object()
-        try:
-            _reads.add(read)
+        if self._missed or self._unlogged or lib.nxx_session_has_records(self._session):
             while self._missed:
                 self._receive()
             self._receive()
             _log_records(self._unlogged)
-        finally:
-            _reads.discard(read)
 
     def watch(self, token: CData) -> bool:
         """Read, then make the next record wake a token. Return False if one has arrived already."""
@@ -124,22 +115,18 @@ class Log:
             self.waiters.wake()
 
 
-def finish_reads(seconds: float) -> None:
-    """Let other threads log the records that they have taken, before the exit stops them."""
-    if IN_HANDLER.get():
-        return
-    reads, end = _reads.copy(), time.monotonic() + seconds
-    while reads & _reads and time.monotonic() < end:
-        time.sleep(0.001)
-    _reads.difference_update(reads)  # Wait only once for a handler that hangs.
+def read_logs() -> None:
+    """Log the new records of every session."""
+    for reference in _logs.keyrefs():
+        if (log := reference()) is not None:
+            log.read()
 
 
-def clear_log_frames() -> None:
-    """Keep the exception being handled from holding a Log, and with it the session."""
-    for frame, _ in walk_tb(sys.exc_info()[2]):
-        if frame.f_globals is globals():
-            with suppress(RuntimeError):  # It is still running.
-                frame.clear()
+def warn_about_batches(message: str, batches: dict[str, int]) -> None:
+    """Log a ledger's warning in this thread. In the session's queue, any thread could take it."""
+    now = time.time_ns() // 1_000_000
+    record = {"level": "warning", "notice": False, "unix_millis": now}
+    _log_record(record | {"message": message, "batches": batches})
 
 
 def _read_notice(record: _Record) -> Notice:
@@ -161,17 +148,6 @@ def _log_records(unlogged: list[_Record]) -> None:
             _log_record(queue.popleft())
     finally:
         unlogged.extend(queue)
-
-
-def _log_rest(session: weakref.ref[CData], unlogged: list[_Record]) -> None:
-    read = object()
-    try:
-        _reads.add(read)
-        if (pointer := session()) is not None:
-            unlogged += read_json(lib.nxx_session_records, pointer) or []
-        _log_records(unlogged)
-    finally:
-        _reads.discard(read)
 
 
 def _log_record(record: _Record) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from nervix_ffi import errors
 from nervix_ffi._native.library import VARIABLE, compiled, ffi, has_extension, lib, library
 from nervix_ffi._native.owner import Owner, adopt
+from nervix_ffi._native.uncertainty import UNCERTAIN_CLASSES, UncertainClosedError
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import one_line
 from nervix_ffi._util.times import Duration
@@ -172,8 +173,20 @@ def read_error(error: CData, lib: Lib = lib) -> errors.Error:
     kind = ERROR_CLASSES.get(lib.nx_error_kind_of(error), errors.Error)
     if has_extension("nxx_error_malformed") and lib.nxx_error_malformed(error):
         kind = errors.MalformedRequest
+    problem = None
+    if has_extension("nxx_error_cause") and (
+        cause := call_with_outputs(lib.nxx_error_cause, error, out="nx_error_kind text")
+    ):
+        problem = one_line(cause[1])
+        if kind is errors.UncertainError:
+            kind = UNCERTAIN_CLASSES.get(ERROR_CLASSES.get(cause[0], kind), kind)
+        if issubclass(kind, UncertainClosedError):  # It gives the advice in Python's terms.
+            message = problem
     exception = kind(one_line(message))
-    if isinstance(exception, errors.ConnectError) and has_extension("nxx_error_unauthenticated"):
+    exception._problem = problem
+    if isinstance(exception, (errors.ConnectError, errors.ClosedError)) and has_extension(
+        "nxx_error_unauthenticated"
+    ):
         exception.unauthenticated = lib.nxx_error_unauthenticated(error)
     if refusal is not None:
         exception.refusal = enum_or_int(OpenRefusal, refusal[0])

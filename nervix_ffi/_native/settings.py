@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.lexer import fold_name
-from nervix_ffi._native.library import CData, lib
+from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import NULL, check, encode, optional
 from nervix_ffi._native.owner import adopt
@@ -77,7 +77,7 @@ class Settings:
             *(address, len(address)),
             *optional(self.domain, "the domain"),
             *optional(self.username, "the username"),
-            *optional(self.password, "the password"),
+            *_hide(self.password),
         )
 
     def has_options(self) -> bool:
@@ -92,6 +92,13 @@ class Settings:
             if not 0.001 <= seconds < 1e9:
                 raise InvalidArgumentError(f"{name} must be 0.001 to 1e9 seconds, not {seconds}")
             yield name, round(seconds * 1000)
+
+
+def _hide(password: str | None) -> tuple[CData, int]:
+    """Return a pointer and a length. Error reporters print variables, and would show bytes."""
+    if password is None:
+        return NULL, 0
+    return ffi.new("uint8_t[]", password.encode()), len(password.encode())
 
 
 def bind_connect(settings: Settings) -> Callable[..., CData]:
@@ -191,6 +198,22 @@ def read_settings(
     **timeouts: float | None,
 ) -> Settings:
     """Resolve the arguments of ``connect``."""
+    try:
+        return _resolve_settings(server, domain, username, password, ca_file, timeouts)
+    except (InvalidArgumentError, TypeError) as error:
+        # Error reporters print the variables of each frame, and those below have the password.
+        error.__context__ = None
+        raise error.with_traceback(None) from None
+
+
+def _resolve_settings(
+    server: str | Iterable[str] | None,
+    domain: str | None,
+    username: str | None,
+    password: str | None,
+    ca_file: str | os.PathLike[str] | None,
+    timeouts: dict[str, float | None],
+) -> Settings:
     variables: list[str] = []
     from_url: dict[str, Any] = {}
 
@@ -226,6 +249,7 @@ def read_settings(
     password = resolve("password", password)
     if username is None and password == "":
         password = None
+    optional(password, "the password")  # Validates it.
     url_timeouts = {name: from_url[name] for name in TIMEOUT_OPTIONS if name in from_url}
     return Settings(
         tuple(servers),

@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from typing import Any, Protocol
 
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._native.log import finish_reads
+from nervix_ffi._native.log import read_logs
 from nervix_ffi._util.platform import register_at_fork
 from nervix_ffi.errors import Error
 
@@ -95,7 +95,6 @@ class ExitFlush:
         outer = self._running
         deadline = outer or Deadline(seconds, None)
         with ExitStack() as reports:  # Neither Ctrl-C nor a failing callback skips a report.
-            reports.callback(finish_reads, EXIT_FLUSH_TIMEOUT_S)
             for state in states:
                 reports.callback(state.report, "was still open at exit")
                 self._finished.add(state)
@@ -121,6 +120,7 @@ class ExitFlush:
             self.started = True
             states = [reference() for reference in self._tracked.keyrefs()]
             self.finish(*(s for s in states if s is not None and self._tracked[s].alive))
+            read_logs()
 
     def _hook_atexit(self) -> None:
         """Register the hook, again if a task runner has cleared the hooks after its fork."""

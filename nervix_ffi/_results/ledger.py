@@ -6,6 +6,7 @@ another library, ``_adapter/ledger.py`` implements these classes instead.
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
@@ -19,8 +20,8 @@ from nervix_ffi._native.atomic import call_atomically
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, lib
-from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import NULL, call_with_outputs, check
+from nervix_ffi._native.log import logger, warn_about_batches
+from nervix_ffi._native.marshal import NULL, call_with_outputs, check, read_text
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.wait import wait
 from nervix_ffi._results.submission import (
@@ -141,8 +142,7 @@ class Ledger:
     def __init__(self, producer: Handle, name: str) -> None:
         self.name = name
         self.pointer = self._open(producer.pointer)
-        #: Has the session's log, until the producer is closed.
-        self.log_owner = Handle("ledger", self.pointer, producer.log)
+        self.log = producer.log
         #: The open writers, and closed ones with undispatched failures, by ID.
         self.writers: dict[int, Reporter] = {}
         self._pid = os.getpid()
@@ -185,7 +185,7 @@ class Ledger:
 
     def handle(self, target: Ticket | Group | Flush) -> Handle:
         """Return a handle for ``wait``. Closing the producer does not close it."""
-        return Handle("producer", target.pointer, self.log_owner)
+        return Handle("producer", target.pointer, self.log)
 
     def is_dispatching(self) -> bool:
         """Return whether the caller runs inside a writer's callback or warning."""
@@ -193,7 +193,7 @@ class Ledger:
 
     def dispatch(self) -> None:
         """Run the callbacks and warnings that are due. Idle writers cost nothing."""
-        self.log_owner.read_log()
+        self._read_log()
         failing = 0
         while self.writers and (failing := lib.nxx_ledger_failing(self.pointer, failing)):
             if (writer := self.writers.get(failing)) is not None:
@@ -240,9 +240,16 @@ class Ledger:
     def report_batches(self, event: str) -> None:
         """Warn about the submitted batches that are not known to be completed."""
         encoded = f"{event} with unfinished batches".encode()
-        with suppress(Error):  # After a fork, the batches belong to the parent.
-            check(lib.nxx_ledger_report(self.pointer, encoded, len(encoded)))
-        self.log_owner.read_log()
+        text = Owner("nxx_text", lib.nxx_text_free)
+        try:
+            self._read_log()
+        finally:
+            if lib.nxx_ledger_report(self.pointer, encoded, len(encoded), text.address):
+                warn_about_batches(**json.loads(read_text(text)))
+
+    def _read_log(self) -> None:
+        if self.log is not None:
+            self.log.read()
 
 
 def count_rows(group: CData) -> list[int]:

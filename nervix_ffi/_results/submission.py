@@ -217,7 +217,7 @@ def batch_error(
     outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1
 ) -> BatchFailed:
     """Build the exception for ``count`` failed batches from the least certain outcome."""
-    return _FAILURES.get(outcome.result, BatchFailed)(outcome, submissions, count)
+    return _FAILURES.get(outcome.result, OutcomeUnknown)(outcome, submissions, count)
 
 
 def read_submission(submission: CData) -> SubmissionOutcome | None:

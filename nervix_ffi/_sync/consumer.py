@@ -20,6 +20,7 @@ from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, encode
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._native.wait import wait
 from nervix_ffi._sync.concurrency import call_handler, check_callback
 from nervix_ffi._sync.endpoint import Endpoint
@@ -37,6 +38,7 @@ from nervix_ffi.errors import (
     Error,
     InterruptedReadError,
     InvalidArgumentError,
+    ProtocolError,
     RejectedError,
     ReopenRequiredError,
     SettlementFailed,
@@ -55,8 +57,12 @@ _CAN_PIPELINE = has_extension("nxx_delivery_start_ack")
 
 _Method = TypeVar("_Method", bound=Callable[..., object])
 
-#: Failed settlements that lead to a redelivery, so that a worker can continue.
-_UNCONFIRMED = (RejectedError, SettlementFailed, TransportError, UncertainError)
+
+def _is_unconfirmed(error: BaseException) -> bool:
+    """Return whether a failed settlement leads to a redelivery, so that a worker can continue."""
+    if isinstance(error, (CancelledError, ClosedError, DeadlineError, ProtocolError)):
+        return False
+    return isinstance(error, (RejectedError, SettlementFailed, TransportError, UncertainError))
 
 
 class Consumer(Endpoint, Stream["Delivery"]):
@@ -327,7 +333,7 @@ class Delivery(ArrowRows, RowContainer):
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
-        self._handle = Handle("delivery", pointer, consumer._handle)
+        self._handle = Handle("delivery", pointer, consumer._handle.log)
         self._batch: Batch | None = None
         self.settlement: Settlement | int | None = None
         #: The native delivery until its attributes are read, which most handlers never do.
@@ -405,7 +411,7 @@ class Delivery(ArrowRows, RowContainer):
                 self.ack()
         except BaseException as error:
             logger.warning("%r was not acknowledged, and may be redelivered: %r", self, error)
-            if not isinstance(error, _UNCONFIRMED):
+            if not _is_unconfirmed(error):
                 raise
         finally:
             self.close()
@@ -462,8 +468,8 @@ class Delivery(ArrowRows, RowContainer):
         Raises:
             SettlementFailed: The reply is not CONFIRMED.
             RejectedError: The connection was lost after the delivery. The batch is redelivered.
-            UncertainError: The reply was lost. The delivery may be settled.
-            DeadlineError: The timeout expired. The delivery may be settled; call again to find out.
+            UncertainError: The delivery may be settled. After a timeout or a token, call again to
+                find out.
         """
         return self._settle(Deadline(timeout, cancel), check, lib.nx_delivery_ack)
 
@@ -524,17 +530,23 @@ class Delivery(ArrowRows, RowContainer):
                 self.reject(f"attempt {attempt} raised {type(error).__name__}")
             elif self._unsettled:
                 self.retry()
-        except _UNCONFIRMED as unconfirmed:
+        except Error as unconfirmed:
+            if not _is_unconfirmed(unconfirmed):
+                raise
             logger.warning("%r was not settled, and may be redelivered: %s", self, unconfirmed)
 
     def _settle(
         self, deadline: Deadline, check: bool, function: Callable[..., CData], *arguments: object
     ) -> Settlement | int:
+        self._handle.require_open()
         out_ptr = ffi.new("nx_settlement *")
         try:
             wait(self._handle, function, deadline, *arguments, TOKEN, out_ptr)
         except (UncertainError, RejectedError):
             self._unsettled = False
+            raise
+        except Error as error:
+            mark_uncertain(error)
             raise
         self._unsettled = False
         self.settlement = enum_or_int(Settlement, int(out_ptr[0]))

@@ -14,13 +14,14 @@ from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._native.wait import wait
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, command_error
 from nervix_ffi._results.outcome_reader import read_outcome
 from nervix_ffi._sync.concurrency import INTERRUPTIONS
 from nervix_ffi._util.callbacks import call_back, check_callback
 from nervix_ffi._util.pickling import Uncopyable, annotate
-from nervix_ffi.errors import Error
+from nervix_ffi.errors import ClosedError, Error, ProtocolError
 
 
 class Execution(Uncopyable):
@@ -46,6 +47,8 @@ class Execution(Uncopyable):
         self._pointer = pointer
         #: Whether it repeats a command under an earlier reference.
         self._recovered = recovered
+        #: Whether a run has begun on an open session, this one or an earlier one.
+        self._has_begun = recovered
         #: Called with each outcome of the command.
         self._on_outcome: Callable[[Outcome], object] | None = None
         self.query = query
@@ -96,8 +99,8 @@ class Execution(Uncopyable):
 
         Raises:
             CommandFailed: The server did not complete the command.
-            UncertainError: The command may have run. Recover its outcome with
-                ``error.execution.run()``, as after DeadlineError, CancelledError or Ctrl-C.
+            UncertainError: The command may have run, as after any timeout or token. Recover its
+                outcome with ``error.execution.run()``, which also works after Ctrl-C.
         """
         report = None
         if progress is not None:
@@ -110,6 +113,7 @@ class Execution(Uncopyable):
         if debug := logger.isEnabledFor(logging.DEBUG):
             logger.debug("command %s: %r", self.reference, redact(self.query))
         try:
+            self._begin_run()
             arguments = self._pointer, TOKEN, out.address
             wait(self._session, lib.nx_session_execute, deadline, *arguments, between=report)
             if report is not None:
@@ -124,12 +128,21 @@ class Execution(Uncopyable):
             self._attach_to(error)
             raise
 
+    def _begin_run(self) -> None:
+        self._session.require_open()
+        self._has_begun = True
+
     def _attach_to(self, error: BaseException) -> None:
         """Let the caller recover the command, without changing an exception that is theirs."""
         reference = self.reference
         if isinstance(error, Error):
             error.execution = self
             error.reference = reference
+            # The library has seen every attempt, so its judgement stands, except for a timeout or a
+            # token (D-4).
+            is_judged = isinstance(error, (ClosedError, ProtocolError)) and error._problem
+            if self._has_begun and not is_judged:
+                mark_uncertain(error)
         elif not (isinstance(error, INTERRUPTIONS) and annotate(error, self, reference)):
             logger.warning(
                 "%s interrupted a command that may have run; to recover its outcome, run "

@@ -8,9 +8,10 @@ from contextlib import suppress
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._native.wait import wait
 from nervix_ffi._results.ledger import Flush, Group, Ledger, Scope, Ticket
-from nervix_ffi.errors import Error
+from nervix_ffi.errors import Error, UncertainError
 
 
 def wait_for(
@@ -27,7 +28,11 @@ def drain(ledger: Ledger, scope: Scope, deadline: Deadline, *, closes: bool = Fa
     flush = scope.begin_flush(closes=closes)
     scope.watch()
     scope.dispatch()
-    wait_for(ledger, flush, deadline, scope)
+    try:
+        wait_for(ledger, flush, deadline, scope)
+    except Error as error:
+        mark_uncertain(error)
+        raise
     if closes:  # A callback may have submitted a batch, or a log handler written a row.
         drain(ledger, scope, deadline)
     return flush
@@ -37,7 +42,11 @@ def checkpoint(ledger: Ledger, scope: Scope, deadline: Deadline) -> Flush:
     """Drain for a user's ``flush``, unless it would wait for the callback that it runs in."""
     if scope.is_dispatching():
         raise RuntimeError("cannot flush a writer while it reports a failure")
-    return drain(ledger, scope, deadline)
+    try:
+        return drain(ledger, scope, deadline)
+    except UncertainError as error:
+        error.hint = "they are still buffered or in flight; do not send them again, but flush again"
+        raise
 
 
 def give_up(ledger: Ledger, scope: Scope, keys: list[int], seconds: float) -> None:

@@ -27,7 +27,12 @@ class _Command:
         self.error: Error | None = None
         self.call = Call(waker)
         arguments = execution._pointer, TOKEN, self.outcome.address
-        self.call.start(execution._session, lib.nx_session_execute, NO_DEADLINE, arguments)
+        try:
+            execution._begin_run()
+            self.call.start(execution._session, lib.nx_session_execute, NO_DEADLINE, arguments)
+        except Error as error:
+            execution._attach_to(error)
+            raise
 
     def poll(self) -> bool:
         """Return whether it has ended."""

@@ -114,7 +114,7 @@ class Transaction(Uncopyable):
             cancel: Interrupts the call.
 
         Raises:
-            UncertainError: The outcome is unknown. Call this again, as after DeadlineError.
+            UncertainError: The outcome is unknown. Call this again.
         """
         outcome = self._begin.run(timeout=timeout, cancel=cancel)
         self._status = reported(outcome, "transaction")

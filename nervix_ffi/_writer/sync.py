@@ -14,6 +14,7 @@ from nervix_ffi._native.library import CData, ffi, lib
 from nervix_ffi._native.log import IN_HANDLER
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._native.wait import wait
 from nervix_ffi._results.submission import (
     FailedRows,
@@ -26,7 +27,13 @@ from nervix_ffi._sync.concurrency import check_callback
 from nervix_ffi._sync.flush import checkpoint, drain, give_up
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi._writer.sync_reporter import Reporter
-from nervix_ffi.errors import DataError, DeadlineError, InvalidArgumentError, ReopenRequiredError
+from nervix_ffi.errors import (
+    DataError,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+    ReopenRequiredError,
+)
 
 if TYPE_CHECKING:
     from nervix_ffi._data.models import RowLike
@@ -194,7 +201,8 @@ class Writer(Uncopyable):
             BatchFailed: Rows were not completed, and ``on_failure`` did not handle them. Every
                 flush that waited for them raises, or else the next one. See its ``failed_rows``.
                 It is also raised if the rows that ``on_failure`` wrote have failed too.
-            DeadlineError: The timeout expired. The rows stay buffered or in flight.
+            UncertainError: The timeout or the token ended the wait. The rows stay buffered or in
+                flight.
         """
         deadline = Deadline(timeout, cancel)
         if not self._ledger.is_inherited:
@@ -205,7 +213,8 @@ class Writer(Uncopyable):
         """Flush and close the writer, but not its producer. It is safe to close it again.
 
         If the wait ends early, buffered rows are reported as not admitted, and rows in flight as
-        unknown. Without ``on_failure`` that is a warning, and ``flush`` then raises with the rows.
+        unknown. Without ``on_failure`` that is a warning, and the next ``flush`` or ``close``, of
+        the writer or of its producer, raises with the rows.
         Inside ``on_failure``, as from a signal handler, it gives the rows up without waiting.
 
         Args:
@@ -214,7 +223,7 @@ class Writer(Uncopyable):
 
         Raises:
             BatchFailed: Rows were not completed, as in ``flush``.
-            DeadlineError: The timeout expired.
+            UncertainError: The timeout or the token ended the wait.
         """
         deadline = Deadline(timeout, cancel)
         if self._ledger.is_inherited:  # Its rows belong to the parent process.
@@ -263,7 +272,7 @@ class Writer(Uncopyable):
         self, pointer: CData, function: Callable[..., CData], deadline: Deadline, *arguments: object
     ) -> None:
         """Make a native call, and report failures while it waits."""
-        handle = Handle("writer", pointer, self._ledger.log_owner)
+        handle = Handle("writer", pointer, self._ledger.log)
         try:
             wait(handle, function, deadline, *arguments, between=self._reporter.dispatch)
         except ReopenRequiredError as error:  # It is final, so this only adds the reason.
@@ -340,12 +349,17 @@ class Receipt(Uncopyable):
 
         Raises:
             BatchFailed: The row was refused, failed, or has an unknown outcome.
-            DeadlineError: The timeout expired. Call ``result`` again; do not write the row again.
+            UncertainError: The timeout or the token ended the wait. Call ``result`` again; do not
+                write the row again.
         """
         deadline = Deadline(timeout, cancel)
         writer = self._writer
-        while (outcome := self.outcome) is None:
-            writer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
+        try:
+            while (outcome := self.outcome) is None:
+                writer._wait(self._pointer, lib.nxx_submission_wait, deadline, TOKEN)
+        except Error as error:
+            mark_uncertain(error)
+            raise
         writer._reporter.dispatch()
         if check and not outcome.completed:
             raise batch_error(outcome)

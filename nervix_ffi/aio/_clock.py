@@ -329,7 +329,8 @@ class Clock(Stream[ClockEvent]):
         except (DeadlineError, CancelledError) as error:
             self._detach_later()
             # Without the execution: running it again could detach a later attachment.
-            raise type(error)("the detach is unconfirmed; close again to wait for it") from None
+            kind = DeadlineError if isinstance(error, DeadlineError) else CancelledError
+            raise kind("the detach is unconfirmed; close again to wait for it") from None
         except BaseException:
             self._detach_later()
             raise

@@ -19,6 +19,7 @@ from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, encode
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._util.attempts import FAILED_ATTEMPTS
 from nervix_ffi._util.callbacks import CallbackKindError
 from nervix_ffi._util.enum import enum_or_int
@@ -36,6 +37,7 @@ from nervix_ffi.errors import (
     Error,
     InterruptedReadError,
     InvalidArgumentError,
+    ProtocolError,
     RejectedError,
     ReopenRequiredError,
     SettlementFailed,
@@ -54,8 +56,12 @@ _CAN_PIPELINE = has_extension("nxx_delivery_start_ack")
 
 _Method = TypeVar("_Method", bound=Callable[..., object])
 
-#: Failed settlements that lead to a redelivery, so that a worker can continue.
-_UNCONFIRMED = (RejectedError, SettlementFailed, TransportError, UncertainError)
+
+def _is_unconfirmed(error: BaseException) -> bool:
+    """Return whether a failed settlement leads to a redelivery, so that a worker can continue."""
+    if isinstance(error, (CancelledError, ClosedError, DeadlineError, ProtocolError)):
+        return False
+    return isinstance(error, (RejectedError, SettlementFailed, TransportError, UncertainError))
 
 
 class Consumer(Endpoint, Stream["Delivery"]):
@@ -328,7 +334,7 @@ class Delivery(ArrowRows, RowContainer):
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
-        self._handle = Handle("delivery", pointer, consumer._handle)
+        self._handle = Handle("delivery", pointer, consumer._handle.log)
         self._batch: Batch | None = None
         self.settlement: Settlement | int | None = None
         #: The native delivery until its attributes are read, which most handlers never do.
@@ -406,7 +412,7 @@ class Delivery(ArrowRows, RowContainer):
                 await self.ack()
         except BaseException as error:
             logger.warning("%r was not acknowledged, and may be redelivered: %r", self, error)
-            if not isinstance(error, _UNCONFIRMED):
+            if not _is_unconfirmed(error):
                 raise
         finally:
             self.close()
@@ -463,8 +469,8 @@ class Delivery(ArrowRows, RowContainer):
         Raises:
             SettlementFailed: The reply is not CONFIRMED.
             RejectedError: The connection was lost after the delivery. The batch is redelivered.
-            UncertainError: The reply was lost. The delivery may be settled.
-            DeadlineError: The timeout expired. The delivery may be settled; call again to find out.
+            UncertainError: The delivery may be settled. After a timeout or a token, call again to
+                find out.
         """
         return await self._settle(Deadline(timeout, cancel), check, lib.nx_delivery_ack)
 
@@ -525,17 +531,23 @@ class Delivery(ArrowRows, RowContainer):
                 await self.reject(f"attempt {attempt} raised {type(error).__name__}")
             elif self._unsettled:
                 await self.retry()
-        except _UNCONFIRMED as unconfirmed:
+        except Error as unconfirmed:
+            if not _is_unconfirmed(unconfirmed):
+                raise
             logger.warning("%r was not settled, and may be redelivered: %s", self, unconfirmed)
 
     async def _settle(
         self, deadline: Deadline, check: bool, function: Callable[..., CData], *arguments: object
     ) -> Settlement | int:
+        self._handle.require_open()
         out_ptr = ffi.new("nx_settlement *")
         try:
             await wait(self._handle, function, deadline, *arguments, TOKEN, out_ptr)
         except (UncertainError, RejectedError):
             self._unsettled = False
+            raise
+        except Error as error:
+            mark_uncertain(error)
             raise
         self._unsettled = False
         self.settlement = enum_or_int(Settlement, int(out_ptr[0]))

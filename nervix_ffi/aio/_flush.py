@@ -7,9 +7,10 @@ from contextlib import suppress
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.handle import TOKEN
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.ledger import Flush, Group, Ledger, Scope, Ticket
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.errors import Error
+from nervix_ffi.errors import Error, UncertainError
 
 
 async def wait_for(
@@ -26,7 +27,11 @@ async def drain(ledger: Ledger, scope: Scope, deadline: Deadline, *, closes: boo
     flush = scope.begin_flush(closes=closes)
     scope.watch()
     scope.dispatch()
-    await wait_for(ledger, flush, deadline, scope)
+    try:
+        await wait_for(ledger, flush, deadline, scope)
+    except Error as error:
+        mark_uncertain(error)
+        raise
     if closes:  # A callback may have submitted a batch, or a log handler written a row.
         await drain(ledger, scope, deadline)
     return flush
@@ -36,7 +41,11 @@ async def checkpoint(ledger: Ledger, scope: Scope, deadline: Deadline) -> Flush:
     """Drain for a user's ``flush``, unless it would wait for the callback that it runs in."""
     if scope.is_dispatching():
         raise RuntimeError("cannot flush a writer while it reports a failure")
-    return await drain(ledger, scope, deadline)
+    try:
+        return await drain(ledger, scope, deadline)
+    except UncertainError as error:
+        error.hint = "they are still buffered or in flight; do not send them again, but flush again"
+        raise
 
 
 async def give_up(ledger: Ledger, scope: Scope, keys: list[int], seconds: float) -> None:

@@ -10,10 +10,11 @@ from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.atomic import take_claimed
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, batch_error, least_certain
 from nervix_ffi._util.pickling import Uncopyable
 from nervix_ffi.aio._flush import wait_for
-from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError
+from nervix_ffi.errors import CancelledError, ClosedError, DeadlineError, Error
 
 if TYPE_CHECKING:
     from nervix_ffi.aio._producer import Producer
@@ -148,10 +149,18 @@ class InFlight(Uncopyable, Generic[Tag]):
             The batch's tag and outcome. Each batch is returned once.
 
         Raises:
-            DeadlineError: The timeout expired. The batches stay in flight.
+            DeadlineError: The timeout expired. If there are batches, they stay in flight, and it is
+                also an UncertainError.
             ClosedError: This object was closed.
         """
-        deadline = Deadline(timeout, cancel)
+        try:
+            return await self._next(Deadline(timeout, cancel))
+        except Error as error:
+            if self._group.submitted():
+                mark_uncertain(error)
+            raise
+
+    async def _next(self, deadline: Deadline) -> tuple[Tag, SubmissionOutcome]:
         self._ledger.dispatch()
         while not (finished := self._take(every=False)):
             if self._closed:

@@ -13,6 +13,7 @@ from nervix_ffi._native import shutdown
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, lib, library
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.ledger import Ledger, Ticket
 from nervix_ffi._results.submission import SubmissionOutcome, batch_error
 from nervix_ffi._util.enum import enum_or_int
@@ -126,7 +127,9 @@ class Producer(Endpoint):
         Raises:
             InvalidArgumentError: The data does not match ``schema``. Nothing was sent.
             BatchFailed: The batch was refused, failed, or has an unknown outcome.
-            DeadlineError: If ``error.submission`` is set, the batch is in flight. Do not resend it.
+            UncertainError: The batch may have had effects. After a timeout or a token it is still
+                in flight: do not resend it, but wait for ``error.submission``.
+            DeadlineError: The timeout expired. Unless it is an UncertainError, nothing was sent.
         """
         deadline = Deadline(timeout, cancel)
         submission = await self._start(data, cast, timeout, cancel)
@@ -205,6 +208,7 @@ class Producer(Endpoint):
 
         A failed batch does not stop the load, which raises after it has sent the whole source.
         Any exception, including one from the source, carries the result as ``load_result``.
+        Whatever its class, earlier rows may have had effects: resume the load, do not repeat it.
         Only a KeyboardInterrupt just as the call is entered or returns can lack it.
 
         Args:
@@ -237,6 +241,8 @@ class Producer(Endpoint):
             InvalidArgumentError: The source is evidently not the one that ``resume`` came from.
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
+            UncertainError: ``load_result`` has unknown rows, and the error is OutcomeUnknown or
+                came from a timeout, a token or a close.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         from nervix_ffi._load.aio import load
@@ -323,8 +329,9 @@ class Producer(Endpoint):
 
         Raises:
             BatchFailed: A batch that this call waited for failed, or an earlier one did and neither
-                ``result`` nor another flush has reported it.
-            DeadlineError: The timeout expired. The batches stay in flight.
+                ``result`` nor another flush has reported it. That includes the rows that a writer
+                gave up, unless ``on_failure`` handled them.
+            UncertainError: The timeout or the token ended the wait. The batches stay in flight.
         """
         flush = await checkpoint(self._ledger, self._ledger, Deadline(timeout, cancel, MIN_WAIT_S))
         flush.raise_failures(self.schema, partial(Submission, self))
@@ -344,7 +351,8 @@ class Producer(Endpoint):
 
         Raises:
             BatchFailed: Batches failed, as in ``flush``.
-            DeadlineError: The timeout expired.
+            DeadlineError: The timeout expired. If batches had no outcome yet, it is also an
+                UncertainError, and closing again raises BatchFailed for those that failed.
         """
         deadline = Deadline(timeout, cancel)
         ledger = self._ledger
@@ -443,7 +451,6 @@ class Producer(Endpoint):
             self._ledger.release_writer(key)
         if not self._ledger.writers:  # Otherwise their callbacks still run at exit.
             self._finalizer.detach()
-        self._ledger.log_owner.close()
 
 
 class Submission(Uncopyable):
@@ -505,7 +512,8 @@ class Submission(Uncopyable):
 
         Raises:
             BatchFailed: The batch was refused, failed, or has an unknown outcome.
-            DeadlineError: The timeout expired. Call ``result`` again; do not resend the batch.
+            UncertainError: The timeout or the token ended the wait. Call ``result`` again; do not
+                resend the batch.
         """
         try:
             deadline = Deadline(timeout, cancel)
@@ -521,5 +529,6 @@ class Submission(Uncopyable):
                     raise failure
         except Error as error:
             error.submission = self
+            mark_uncertain(error)
             raise
         return outcome

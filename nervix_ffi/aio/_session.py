@@ -25,6 +25,7 @@ from nervix_ffi._native.log import Log, Notice, logger
 from nervix_ffi._native.marshal import NULL, call_for_text, encode, optional, read_text, require
 from nervix_ffi._native.owner import Owner
 from nervix_ffi._native.settings import Settings, bind_connect, prepare_options, read_settings
+from nervix_ffi._native.uncertainty import without_effect
 from nervix_ffi._plan.aio import Plan, run_statements
 from nervix_ffi._plexus.statements import (
     Statement,
@@ -63,6 +64,7 @@ from nervix_ffi.errors import (
     Error,
     InvalidArgumentError,
     RejectedError,
+    UncertainError,
 )
 
 if TYPE_CHECKING:
@@ -307,12 +309,11 @@ class Session(Uncopyable):
     def _status(self) -> dict[str, Any]:
         require("nxx_session_status", "the connection status")
         self._handle.read_log()
-        notices_dropped = getattr(self._handle.log, "notices_dropped", 0)
         if self.closed:
             return self._last_status | {"connection": "closed"}
         text = call_for_text(lib.nxx_session_status, self._handle.pointer)
         status: dict[str, Any] = json.loads(text)
-        status["counts"]["notices_dropped"] = notices_dropped
+        status["counts"]["notices_dropped"] = getattr(self._handle.log, "notices_dropped", 0)
         self._last_status = status
         return status
 
@@ -349,8 +350,8 @@ class Session(Uncopyable):
 
         Raises:
             CommandFailed: The server did not complete the command.
-            UncertainError: The command may have run. Recover its outcome with
-                ``error.execution.run()``, as after DeadlineError, CancelledError or Ctrl-C.
+            UncertainError: The command may have run, as after any timeout or token. Recover its
+                outcome with ``error.execution.run()``, which also works after Ctrl-C.
         """
         return await self._prepare(bind_params(query, params), domain).run(
             timeout=timeout, cancel=cancel, check=check, progress=progress
@@ -514,8 +515,10 @@ class Session(Uncopyable):
         plan = Plan(self, statements, domain)
         try:
             await plan._check(limit)
-        except BaseException:
+        except BaseException as error:
             await plan.close()
+            if isinstance(error, UncertainError):
+                raise without_effect(error, "nothing was planned") from None
             raise
         return plan
 
@@ -673,8 +676,10 @@ class Session(Uncopyable):
                 error.outcome = quote_filter(error.outcome)
                 error.hint = await self._suggest_names(source, "relay", domain, deadline)
             raise
-        except BaseException:
+        except BaseException as error:
             lib.nxx_execution_close_source(execution._pointer)
+            if isinstance(error, UncertainError):
+                raise without_effect(error, "no subscription was opened") from None
             raise
 
     def subscription(self, outcome: Outcome) -> Subscription:
@@ -751,10 +756,12 @@ class Session(Uncopyable):
             await wait(
                 self._handle, lib.nxx_session_clock, deadline, data, len(data), TOKEN, out.address
             )
-        except BaseException:
+        except BaseException as error:
             if out:  # It succeeded as it was interrupted.
                 del out
                 lib.nxx_execution_close_source(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
+            if isinstance(error, UncertainError):
+                raise without_effect(error, "no clock was attached") from None
             raise
         return Clock(self._handle, name, out.pointer, detach)
 
@@ -927,6 +934,8 @@ class Session(Uncopyable):
             reason = "the reply to SHOW CREATE has an unknown format"
         except CommandFailed as error:
             reason = error.outcome.message
+        except UncertainError as error:
+            raise without_effect(error, "nothing was opened") from None
         # SHOW CREATE fails with text only. An open that cannot match gets a typed refusal.
         request = OpenRequest(kind, domain, name, "unknown_fields_ BOOL", 1, PRODUCER_BYTES)
         try:

@@ -115,7 +115,7 @@ class Transaction(Uncopyable):
             cancel: Interrupts the call.
 
         Raises:
-            UncertainError: The outcome is unknown. Call this again, as after DeadlineError.
+            UncertainError: The outcome is unknown. Call this again.
         """
         outcome = await self._begin.run(timeout=timeout, cancel=cancel)
         self._status = reported(outcome, "transaction")

@@ -18,7 +18,6 @@ from nervix_ffi._native.call import Call, Pause, Wait
 from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import CData
-from nervix_ffi._native.log import clear_log_frames
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.wait import MAX_IDLE_CALLS
 from nervix_ffi._native.waker import Waiters, Waker
@@ -160,7 +159,7 @@ def follow_log(handle: Handle) -> None:
     dispatcher = _running_dispatcher()
     key = next(dispatcher.keys)
     token = dispatcher.waker.new_token(key)
-    # A strong reference would keep the session connected.
+    # The loop may outlive any number of sessions.
     log_ref = ref(handle.log, lambda _: dispatcher.callbacks.pop(key, None))
 
     def read() -> None:
@@ -170,8 +169,6 @@ def follow_log(handle: Handle) -> None:
         except Error:  # After a fork.
             is_watching = True
         finally:
-            log = None
-            clear_log_frames()
             if not is_watching:
                 dispatcher.waker.wake(key)
 

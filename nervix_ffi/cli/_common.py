@@ -16,7 +16,6 @@ from nervix_ffi import errors
 from nervix_ffi._native.library import has_extension
 from nervix_ffi._native.settings import DEFAULT_USER, read_settings
 from nervix_ffi._sync.session import Session, connect
-from nervix_ffi.enums import SubmissionResult
 
 FAILED = 1
 UNREACHABLE = 3
@@ -54,8 +53,9 @@ class StopSignals(ExitStack):
 
 def is_uncertain(error: BaseException) -> bool:
     """Return whether a command that ended with ``error`` may have taken effect."""
-    refusals = errors.CommandFailed, errors.InvalidArgumentError, errors.RejectedError
-    return not isinstance(error, (*refusals, errors.ConnectError))
+    if not isinstance(error, errors.Error):
+        return True
+    return isinstance(error, (errors.UncertainError, errors.TransportError))  # A backup's download.
 
 
 def fail(message: str, status: int) -> NoReturn:
@@ -67,12 +67,11 @@ def fail(message: str, status: int) -> NoReturn:
 
 
 def exit_status(error: errors.Error) -> int:
-    if isinstance(error, errors.ConnectError):
-        return UNREACHABLE
-    if isinstance(error, errors.BatchFailed):
-        return UNKNOWN if error.outcome.result == SubmissionResult.OUTCOME_UNKNOWN else FAILED
     if isinstance(error, (errors.UncertainError, errors.DeadlineError, errors.TransportError)):
         return UNKNOWN
+    is_refused = isinstance(error, errors.ClosedError) and error.unauthenticated
+    if is_refused or isinstance(error, errors.ConnectError):
+        return UNREACHABLE
     return FAILED
 
 

@@ -15,7 +15,7 @@ import click
 from nervix_ffi._native.lexer import redact
 from nervix_ffi._native.library import library
 from nervix_ffi._plexus.statements import split
-from nervix_ffi._results.outcome import PreviewId
+from nervix_ffi._results.outcome import Outcome, PreviewId
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.session import Session
 from nervix_ffi._util.text import escape_controls
@@ -58,7 +58,7 @@ def _is_final(error: BaseException) -> bool:
     if isinstance(error, MalformedRequest):
         return True
     outcome = error.outcome if isinstance(error, UncertainError) else None
-    return outcome is not None and outcome.disposition != Disposition.OUTCOME_UNKNOWN
+    return isinstance(outcome, Outcome) and outcome.disposition != Disposition.OUTCOME_UNKNOWN
 
 
 def _print_hint(execution: Execution, domain: str | None) -> None:

@@ -69,7 +69,7 @@ IN_FLIGHT = "state = 'sent' AND process = :process"
 #: How long an attempt to run a command waits for a connection.
 _CONNECT_S = 2.0
 
-#: After exactly these errors, another attempt can recover a command (Client manual, E-3).
+#: After these errors, another attempt can recover a command (Client manual, E-3).
 _TEMPORARY_ERRORS = (
     errors.CancelledError,
     errors.ClosedError,
@@ -353,12 +353,14 @@ def _classify_command(record: Record, outcome: Outcome | errors.Error) -> _Resul
     # Only the server's outcome for the reference speaks for earlier attempts too.
     refused_locally = "command_failed" if record.attempts == 1 else "no_answer"
     if isinstance(outcome, errors.Error):
-        codes: dict[type[errors.Error], str] = {
-            errors.InvalidArgumentError: refused_locally,
-            errors.MalformedRequest: "malformed_request",
-            **dict.fromkeys(_TEMPORARY_ERRORS, "no_answer"),
-        }
-        return _Result(codes.get(type(outcome), "outcome_unknown"), str(outcome))
+        codes = (  # Subclasses come first.
+            (errors.InvalidArgumentError, refused_locally),
+            (errors.MalformedRequest, "malformed_request"),
+            (errors.ReferenceExpired, "outcome_unknown"),
+            (_TEMPORARY_ERRORS, "no_answer"),
+        )
+        matches = (code for kind, code in codes if isinstance(outcome, kind))
+        return _Result(next(matches, "outcome_unknown"), str(outcome))
     dispositions: dict[int, str] = {
         enums.Disposition.COMPLETED: "accepted",
         enums.Disposition.FAILED: refused_locally if outcome.origin is None else "command_failed",

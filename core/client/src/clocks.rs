@@ -53,7 +53,7 @@ impl Session {
                     ErrorKind::Cancelled => {
                         "the call was cancelled: request the clock again".to_owned()
                     }
-                    _ => error.message,
+                    _ => return Err(error),
                 };
                 Err(Error::new(error.kind, message))
             }

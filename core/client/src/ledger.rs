@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use nervix_engine::{
     Awaited, Call, CallResult, Counts, Engine, Error, ErrorKind, FlushId, GroupId, LedgerId,
-    Member, Report, SubmissionOutcome, Ticket,
+    Member, Report, SubmissionOutcome, Ticket, Warning,
 };
 
 use crate::cancel::Cancel;
@@ -43,10 +43,9 @@ impl Ledger {
         self.enter(|ledger| Some(ledger.next_failing(GroupId(after))?.0))
     }
 
-    /// Logs the unreported failures and the batches in flight, if there are any.
-    pub fn report(&self, event: &str) -> Result<(), Error> {
-        let session = &self.session;
-        session.enter(|engine, now| engine.report_unfinished(now, self.id, event))
+    /// Returns a warning about the unreported failures and the batches in flight, if there are any.
+    pub fn report(&self, event: &str) -> Result<Option<Warning>, Error> {
+        self.enter(|ledger| ledger.report(event))
     }
 
     pub fn group(self: &Arc<Self>) -> Result<Group, Error> {

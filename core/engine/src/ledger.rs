@@ -20,7 +20,7 @@ use crate::api::{
     CallId, CallResult, Error, ErrorKind, SubmissionOutcome, SubmissionResult, Uncertainty,
 };
 use crate::context::Context;
-use crate::log::SessionLog;
+use crate::invariant::expected;
 use crate::time::{Instant, Wakeup};
 
 /// The failed batches of one group that a report lists. Further ones are only counted.
@@ -31,6 +31,8 @@ const WARNING_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The group of the batches that were submitted on their own.
 const UNGROUPED: GroupId = GroupId(0);
+/// The group that inherits the unreported failures of freed writers. It has no batches of its own.
+const FREED: GroupId = GroupId(u64::MAX);
 
 /// Identifies a ledger. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -86,6 +88,13 @@ impl Counts {
     pub(crate) fn add(&mut self, result: SubmissionResult, amount: u64) {
         let count = self.of(result);
         *count = count.saturating_add(amount);
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.completed = self.completed.saturating_add(other.completed);
+        self.not_admitted = self.not_admitted.saturating_add(other.not_admitted);
+        self.failed = self.failed.saturating_add(other.failed);
+        self.unknown = self.unknown.saturating_add(other.unknown);
     }
 
     fn of(&mut self, result: SubmissionResult) -> &mut u64 {
@@ -196,6 +205,13 @@ pub struct Report {
     pub least_certain: Option<Arc<Ticket>>,
 }
 
+/// A warning about batches that are not known to be completed.
+#[derive(Debug)]
+pub struct Warning {
+    pub message: String,
+    pub counts: Counts,
+}
+
 /// The failed batches of one group, in bounded memory.
 #[derive(Debug, Clone, Default)]
 struct Failures {
@@ -216,6 +232,14 @@ impl Failures {
             self.listed.insert(identity, Arc::clone(ticket));
         }
         self.latest.insert(certainty(ticket), Arc::clone(ticket));
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.cause = least_certain(self.cause.iter().chain(&other.cause));
+        self.counts.merge(other.counts);
+        let room = MAX_LISTED.saturating_sub(self.listed.len());
+        self.listed.extend(other.listed.into_iter().take(room));
+        self.latest.extend(other.latest);
     }
 
     fn remove(&mut self, identity: u64, result: SubmissionResult) {
@@ -262,18 +286,9 @@ struct Group {
     /// The failures after `last_reported` that were neither handled nor dismissed.
     unreported: Failures,
     last_reported: u64,
-    /// The ledger's last ID when the host closed the group.
-    closed_at: Option<u64>,
+    is_closed: bool,
     /// Why the writer accepts no more rows.
     refusal: Option<Error>,
-}
-
-impl Group {
-    /// Returns whether a flush reports this group's failures. Those of a closed writer were
-    /// reported when it was closed, so the ledger's later flushes leave them out.
-    fn reports_to(&self, flush: FlushId) -> bool {
-        flush.scope.is_some() || self.closed_at.is_none_or(|last| flush.number <= last)
-    }
 }
 
 /// Each flush has its own copy of the failures, so that one cannot hide them from another.
@@ -335,7 +350,7 @@ impl Ledger {
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
         let group = self.groups.get(&ticket.group());
-        if group.is_none_or(|group| group.closed_at.is_some()) {
+        if group.is_none_or(|group| group.is_closed) {
             return Err(group_closed());
         }
         Ok(())
@@ -413,10 +428,10 @@ impl Ledger {
             }
             let is_of_interest = unhandled.is_some() || batch.cause.is_some();
             for scope in [None, Some(id)].into_iter().filter(|_| is_of_interest) {
-                for (flush_id, flush) in self.flushes.range_mut(FlushId::all(scope)) {
+                for (_, flush) in self.flushes.range_mut(FlushId::all(scope)) {
                     let was_rewrite = flush.rewrites.remove(&identity);
                     let reported = if was_rewrite { failure } else { unhandled };
-                    if let Some(result) = reported.filter(|_| group.reports_to(*flush_id)) {
+                    if let Some(result) = reported {
                         let failures = flush.failures.entry(id).or_default();
                         failures.add(identity, &batch, result);
                     }
@@ -487,7 +502,7 @@ impl Ledger {
                     if let (Some(refusal), 0) = (&group.refusal, group.unresolved) {
                         return Some(Err(refusal.clone()));
                     }
-                    group.closed_at.is_some()
+                    group.is_closed
                 }
                 _ => true,
             },
@@ -573,7 +588,7 @@ impl Ledger {
         let Some(group) = self.groups.get_mut(&id) else {
             return;
         };
-        group.closed_at.get_or_insert(self.last_id);
+        group.is_closed = true;
         for identity in group.unfinished.clone() {
             let outcome = SubmissionOutcome {
                 result: SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted),
@@ -587,7 +602,7 @@ impl Ledger {
         self.wake(cx, Awaited::Group(id));
     }
 
-    /// Forgets a group. Failures that the host has not settled count as unhandled.
+    /// Forgets a group, but not its unreported failures. Unsettled ones count as unhandled.
     pub(crate) fn free_group(&mut self, cx: &mut Context, id: GroupId) {
         let unfinished = self.groups.get(&id).map(|group| group.unfinished.clone());
         for identity in unfinished.unwrap_or_default() {
@@ -596,7 +611,15 @@ impl Ledger {
             }
         }
         self.failing.remove(&id);
-        self.groups.remove(&id);
+        if let Some(group) = self.groups.remove(&id) {
+            let heir = self.groups.entry(FREED).or_default();
+            heir.unreported.merge(group.unreported);
+        }
+        for (_, flush) in self.flushes.range_mut(FlushId::all(None)) {
+            if let Some(failures) = flush.failures.remove(&id) {
+                flush.failures.entry(FREED).or_default().merge(failures);
+            }
+        }
         self.wake(cx, Awaited::Group(id));
     }
 
@@ -727,7 +750,7 @@ impl Ledger {
         let id = FlushId { scope, number };
         let failures = self.groups_in(scope).into_iter().filter_map(|group_id| {
             let group = self.groups.get(&group_id)?;
-            let has_failures = group.reports_to(id) && group.unreported.counts.total() > 0;
+            let has_failures = group.unreported.counts.total() > 0;
             has_failures.then(|| (group_id, group.unreported.clone()))
         });
         let flush = FlushState {
@@ -767,7 +790,7 @@ impl Ledger {
         };
         for group_id in self.groups_in(id.scope) {
             let group = self.groups.get_mut(&group_id);
-            let group = group.filter(|group| group.reports_to(id) && read_at > group.last_reported);
+            let group = group.filter(|group| read_at > group.last_reported);
             if let Some(group) = group {
                 group.last_reported = read_at;
                 group.unreported = flush.failures.get(&group_id).cloned().unwrap_or_default();
@@ -789,22 +812,20 @@ impl Ledger {
         }
     }
 
-    /// Logs the unreported failures and the batches in flight, if there are any.
-    pub(crate) fn report(&mut self, log: &mut SessionLog, event: &str) {
+    /// Returns a warning about the unreported failures and the batches in flight, if there are any.
+    pub fn report(&mut self, event: &str) -> Option<Warning> {
         let batches = self.unfinished.values();
         let unclaimed = batches.filter(|batch| !batch.dismissed && batch.ticket.member.is_none());
-        self.warn(log, event, unclaimed.count() as u64);
+        self.take_warning(event, unclaimed.count() as u64)
     }
 
-    fn warn(&mut self, log: &mut SessionLog, event: &str, in_flight: u64) {
+    fn take_warning(&mut self, event: &str, in_flight: u64) -> Option<Warning> {
         self.warn_at = None;
-        let Some(Group { unreported, .. }) = self.groups.get(&UNGROUPED) else {
-            return debug_assert!(false, "the ledger has lost its own group");
-        };
+        let unreported = &expected(self.groups.get(&UNGROUPED))?.unreported;
         let mut counts = unreported.counts;
         counts.unknown = counts.unknown.saturating_add(in_flight);
         if counts.total() == 0 {
-            return;
+            return None;
         }
         let mut examples = unreported.listed.values().chain(unreported.examples());
         let example = examples.next().and_then(|ticket| ticket.outcome());
@@ -815,7 +836,7 @@ impl Ledger {
             "producer {} {event}: {} not admitted, {} failed in the graph, {} unknown{example}",
             self.name, counts.not_admitted, counts.failed, counts.unknown
         );
-        log.warn_about_batches(message, counts);
+        Some(Warning { message, counts })
     }
 }
 
@@ -835,7 +856,7 @@ impl Ledgers {
         self.last_id = self.last_id.saturating_add(1);
         let ledger = Ledger {
             name,
-            groups: BTreeMap::from([(UNGROUPED, Group::default())]),
+            groups: [UNGROUPED, FREED].map(|id| (id, Group::default())).into(),
             ..Ledger::default()
         };
         self.by_id.insert(LedgerId(self.last_id), ledger);
@@ -873,7 +894,7 @@ impl Ledgers {
         Some(match ledgers.find_map(|ledger| ledger.remove_call(call))? {
             Awaited::Outcome(_) => "the batch is still buffered or in flight; do not send it again",
             Awaited::Group(_) => "no batch has finished",
-            Awaited::Flush(_) => "batches are still buffered or in flight; do not send them again",
+            Awaited::Flush(_) => "some batches had no outcome when the wait ended",
         })
     }
 
@@ -884,7 +905,9 @@ impl Ledgers {
             };
             if ledger.warn_at.is_some_and(|due| due <= cx.now) {
                 ledger.quiet_until = cx.now + WARNING_INTERVAL;
-                ledger.warn(cx.log, "has failed batches", 0);
+                if let Some(warning) = ledger.take_warning("has failed batches", 0) {
+                    cx.log.warn_about_batches(warning);
+                }
             }
             ledger.warn_at.is_some()
         });

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerNotice};
 
 use crate::api::{truncate_message, CallResult, Event, EventKind, Settlement, SubmissionResult};
-use crate::ledger::Counts;
+use crate::ledger::{Counts, Warning};
 
 /// The bound on unread records.
 const MAX_RECORDS: usize = 1024;
@@ -64,8 +64,8 @@ impl SessionLog {
         self.record(NoticeLevel::Warning, message, None);
     }
 
-    pub(crate) fn warn_about_batches(&mut self, message: String, batches: Counts) {
-        self.record(NoticeLevel::Warning, message, Some(batches));
+    pub(crate) fn warn_about_batches(&mut self, warning: Warning) {
+        self.record(NoticeLevel::Warning, warning.message, Some(warning.counts));
     }
 
     pub(crate) fn notice(&mut self, notice: ServerNotice) {

@@ -44,6 +44,19 @@ export! {
         error.error.malformed
     }
 
+    fn nxx_error_cause(
+        error: &ErrorObject,
+        kind: MaybeOut<i32>,
+        (message, message_len): MaybeOutBytes,
+    ) -> bool {
+        let Some(cause) = &error.error.cause else {
+            return false;
+        };
+        kind.put(cause.kind as i32);
+        message.put(&cause.message);
+        true
+    }
+
     fn nxx_error_data(error: &ErrorObject, out: Out<*mut TextObject>) -> bool {
         let Some(data) = &error.error.data else {
             return false;

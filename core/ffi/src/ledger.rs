@@ -5,9 +5,11 @@ use std::sync::Arc;
 use nervix_batch::Batch;
 use nervix_client::{Cancel, Flush, Group, Ledger, Producer, Submission};
 use nervix_engine::SubmissionResult;
+use serde_json::json;
 
 use crate::arguments::{export, export_free, MaybeOut, MaybeOutBytes, Out};
 use crate::producer::{failure_number, refusal_numbers, result_number};
+use crate::text::{batches_json, TextObject};
 
 export! {
     fn nxx_producer_ledger(
@@ -31,8 +33,16 @@ export! {
         ledger.next_failing(after).ok().flatten().unwrap_or(0)
     }
 
-    fn nxx_ledger_report(ledger: &Arc<Ledger>, (event, event_len): &str) -> FfiResult {
-        ledger.report(event)
+    fn nxx_ledger_report(
+        ledger: &Arc<Ledger>,
+        (event, event_len): &str,
+        out: Out<*mut TextObject>,
+    ) -> bool {
+        let Ok(Some(warning)) = ledger.report(event) else {
+            return false;
+        };
+        let json = json!({"message": warning.message, "batches": batches_json(warning.counts)});
+        out.put_boxed(TextObject::json(&json)).is_ok()
     }
 
     fn nxx_ledger_group(ledger: &Arc<Ledger>, out: Out<*mut Arc<Group>>) -> FfiResult {

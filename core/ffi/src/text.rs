@@ -1,7 +1,7 @@
 //! `nxx_text`, and the functions that return strings or JSON in one.
 
 use nervix_client::{Cancel, Session};
-use nervix_engine::Connection;
+use nervix_engine::{Connection, Counts};
 use nervix_wire::types::{DomainEntity, NoticeLevel};
 use serde_json::{json, Value};
 
@@ -15,6 +15,15 @@ impl TextObject {
     pub(crate) fn json(value: &Value) -> Self {
         Self(value.to_string())
     }
+}
+
+/// Formats the batches that a ledger's warning is about.
+pub(crate) fn batches_json(batches: Counts) -> Value {
+    json!({
+        "not_admitted": batches.not_admitted,
+        "failed": batches.failed,
+        "unknown": batches.unknown,
+    })
 }
 
 /// Formats a variant name as lower-case words, such as "cluster parameters".
@@ -103,15 +112,8 @@ export! {
                     "node": error.node.name
                 })
             });
-            let batches = record.batches.map(|batches| {
-                json!({
-                    "not_admitted": batches.not_admitted,
-                    "failed": batches.failed,
-                    "unknown": batches.unknown,
-                })
-            });
             json!({
-                "batches": batches,
+                "batches": record.batches.map(batches_json),
                 "unix_millis": record.unix_millis,
                 "level": level, "notice": record.notice, "message": record.message,
                 "kind": record.kind.map(to_lowercase_words), "error": error,

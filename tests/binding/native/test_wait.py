@@ -7,7 +7,6 @@ import asyncio
 import logging
 import math
 import signal
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -22,7 +21,6 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi._native import waker
 from nervix_ffi._native.call import Call, Pause
-from nervix_ffi._native.log import finish_reads
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
@@ -31,13 +29,11 @@ from tests.support import (
     connect,
     endpoints,
     eventually,
-    expect_line,
-    finish,
     publish,
     row_ids,
     wait,
 )
-from tests.support.programs import program, run_python, start_python
+from tests.support.programs import program, run_python
 
 
 @pytest.fixture
@@ -246,39 +242,6 @@ def test_idle_loop_logs_records(node: LoopbackNode, on_log: Any) -> None:
         wait(node, sessions={"exactly": 0})
 
     asyncio.run(main())
-
-
-@pytest.mark.parametrize("way", ["read", "drop"])
-def test_exit_waits_for_a_record_that_a_daemon_thread_has_taken(
-    node: LoopbackNode, way: str
-) -> None:
-    process = start_python(program("binding/exit_while_logging"), node.uri, way)
-    expect_line(process, "OPEN")
-    notify(node, "hello")
-    assert finish(process) == ("server notice: hello\n", "")
-
-
-def test_exit_waits_once_for_a_thread_that_is_stuck_logging(
-    node: LoopbackNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    hanging, released = threading.Event(), threading.Event()
-
-    def hang(record: logging.LogRecord) -> None:
-        if record.getMessage() == "server notice: stuck":
-            hanging.set()
-            released.wait()
-
-    monkeypatch.setattr(logging.getLogger("nervix_ffi"), "filters", [hang])
-    with connect(node) as session:
-        reader = BackgroundCall(session.next_notice)
-        notify(node, "stuck")
-        try:
-            assert hanging.wait(TIMEOUT_S)
-            finish_reads(0)
-            BackgroundCall(lambda: finish_reads(math.inf)).result()
-        finally:
-            released.set()
-        assert reader.result().message == "stuck"
 
 
 def test_log_handler_can_make_calls(node: LoopbackNode, on_log: Any) -> None:

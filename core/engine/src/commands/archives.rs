@@ -444,8 +444,7 @@ impl Commands {
                 code: UNAUTHENTICATED,
                 ..
             } => {
-                let kind = self.closed_kind(id, ErrorKind::Connect);
-                self.fail(cx, id, Failure::Error(kind, cause.to_string()));
+                self.fail(cx, id, Failure::Error(ErrorKind::Closed, cause.to_string()));
                 cx.change = Some(ConnectionChange::CredentialsRefused(cause.to_string()));
             }
             Cause::Status {

@@ -76,15 +76,15 @@ impl Failure {
     }
 
     /// Returns the error kind and the problem, truncated so that advice after it stays visible.
-    fn into_parts(self) -> (ErrorKind, String) {
+    fn cause(&self) -> Error {
         let (kind, reason) = match self {
             Self::Stopped(kind, reason)
             | Self::Unresolved(kind, reason)
-            | Self::Error(kind, reason) => (kind, reason),
+            | Self::Error(kind, reason) => (*kind, reason),
             Self::Malformed(reason) => (ErrorKind::Rejected, reason),
-            Self::Outcome(outcome, _) => (ErrorKind::Rejected, outcome.message),
+            Self::Outcome(outcome, _) => (ErrorKind::Rejected, &outcome.message),
         };
-        (kind, single_line(&truncate_message(reason)))
+        Error::new(kind, single_line(&truncate_message(reason.clone())))
     }
 }
 
@@ -200,11 +200,15 @@ impl Execution {
     pub(super) fn report(&self, failure: Failure) -> Result<Outcome, Error> {
         const RECOVER: &str = "execute the same execution again to learn its outcome";
         const CHECK: &str = "do not send it again unchanged, and check for its effects";
+        const ELSEWHERE: &str = "recover it in a new session, by its reference";
         let reference = &self.reference;
+        if self.pending_backup().is_some() {
+            return Err(describe_download_failure(&failure).with_reference(reference));
+        }
+        let cause = failure.cause();
         let malformed = matches!(failure, Failure::Malformed(_));
         let is_definite = !self.attempts.may_have_run();
         let (kind, message) = match failure {
-            failure if self.pending_backup().is_some() => describe_download_failure(failure),
             Failure::Stopped(kind, reason) => {
                 const RUN: &str = "execute the same execution again to run it";
                 let effect = match self.attempts {
@@ -232,9 +236,13 @@ impl Execution {
                 outcome.message.push_str(hint);
                 return Ok(*outcome);
             }
-            failure => {
-                let (_, reason) = failure.into_parts();
-                let advice = if malformed { CHECK } else { RECOVER };
+            _ => {
+                let reason = &cause.message;
+                let advice = match cause.kind {
+                    _ if malformed => CHECK,
+                    ErrorKind::Closed => ELSEWHERE,
+                    _ => RECOVER,
+                };
                 let message = format!(
                     "the outcome of command {reference} is unknown; it may have happened: \
                      {reason}; {advice}"
@@ -244,16 +252,17 @@ impl Execution {
         };
         Err(Error {
             malformed: malformed && kind == ErrorKind::Uncertain,
+            cause: Some(Box::new(cause)),
             ..Error::new(kind, message).with_reference(reference)
         })
     }
 }
 
 /// A failed download is never presented as a failure of the backup itself (A-5).
-fn describe_download_failure(failure: Failure) -> (ErrorKind, String) {
+fn describe_download_failure(failure: &Failure) -> Error {
     const FETCH: &str = "execute the same execution again to fetch it";
     let is_stopped = matches!(failure, Failure::Stopped(..));
-    let (kind, reason) = failure.into_parts();
+    let Error { kind, message, .. } = failure.cause();
     let (kind, advice) = match kind {
         ErrorKind::Rejected => (kind, "make another backup"),
         ErrorKind::Closed => (kind, "recover the command in a new session to fetch it"),
@@ -261,6 +270,6 @@ fn describe_download_failure(failure: Failure) -> (ErrorKind, String) {
         _ => (ErrorKind::Transport, FETCH),
     };
     let message =
-        format!("the backup completed, but its archive was not downloaded: {reason}; {advice}");
-    (kind, message)
+        format!("the backup completed, but its archive was not downloaded: {message}; {advice}");
+    Error::new(kind, message)
 }

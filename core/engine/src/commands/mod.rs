@@ -273,24 +273,11 @@ impl Commands {
         (kind, format!("{problem} the {timeout}"))
     }
 
-    /// Fails every waiting call of a closed session. `unsent` is the error kind for commands that
-    /// were never sent.
-    pub(crate) fn fail_calls(
-        &mut self,
-        cx: &mut CommandContext<'_>,
-        unsent: ErrorKind,
-        reason: &str,
-    ) {
+    /// Fails every waiting call of a closed session.
+    pub(crate) fn fail_calls(&mut self, cx: &mut CommandContext<'_>, reason: &str) {
         while let Some(run) = self.queue.pop_front() {
-            let kind = self.closed_kind(run.execution, unsent);
-            self.give_up(cx, &run, kind, reason.to_owned());
+            self.give_up(cx, &run, ErrorKind::Closed, reason.to_owned());
         }
-    }
-
-    /// Returns the error kind for a command whose session closes. A completed backup has run.
-    fn closed_kind(&self, id: ExecutionId, unsent: ErrorKind) -> ErrorKind {
-        let backup = self.executions.get(&id).and_then(Execution::pending_backup);
-        backup.map_or(unsent, |_| ErrorKind::Closed)
     }
 
     /// Ends a dequeued call without waiting any longer. An available outcome takes precedence.

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use nervix_wire::types::SubmissionRefusal;
 
-use super::state::{not_admitted, reopen_error, AttachState, Endpoint, Owner, Side, Waiter};
+use super::state::{
+    not_admitted, reopen_error, AttachState, Endpoint, Owner, Resolved, Side, Waiter,
+};
 use super::Endpoints;
 use crate::api::{CallId, EndpointId, Error, ErrorKind};
 use crate::context::Context;
@@ -175,9 +177,25 @@ impl Endpoints {
             .filter(|(entry, _)| !only_ready || entry.writer.ready(cx.now).is_some())
             .and_then(|(entry, ledger)| entry.writer.pop(ledger))
         {
-            let outcome = not_admitted(SubmissionRefusal::ProducerEnded, &message);
-            self.ledgers.resolve(cx, &ticket, outcome);
+            self.fail_unsent(cx, ticket, SubmissionRefusal::ProducerEnded, &message);
         }
+    }
+
+    /// Accounts for a batch that never left its writer as for one that never left its producer.
+    fn fail_unsent(
+        &mut self,
+        cx: &mut Context,
+        ticket: Arc<Ticket>,
+        refusal: SubmissionRefusal,
+        message: &str,
+    ) {
+        cx.log.counts.batches_sent = cx.log.counts.batches_sent.saturating_add(1);
+        let resolved = Resolved {
+            owner: Owner::Ledger(ticket),
+            rejoins: Vec::new(),
+            outcome: not_admitted(refusal, message),
+        };
+        self.report_outcomes(cx, [resolved]);
     }
 
     /// Fails the buffered rows, and refuses later ones.
@@ -227,8 +245,7 @@ impl Endpoints {
                 let reason = ipc.err();
                 let reason =
                     (reason.as_deref()).unwrap_or("it exceeds the reopened producer's limit");
-                let outcome = not_admitted(SubmissionRefusal::BatchTooLarge, reason);
-                self.ledgers.resolve(cx, &ticket, outcome);
+                self.fail_unsent(cx, ticket, SubmissionRefusal::BatchTooLarge, reason);
             }
             None => {}
         }

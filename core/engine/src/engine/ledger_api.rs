@@ -24,14 +24,6 @@ impl Engine {
         endpoints.ledgers.free(cx, id);
     }
 
-    /// Logs the unreported failures and the batches in flight, if there are any.
-    pub fn report_unfinished(&mut self, now: Now, id: LedgerId, event: &str) {
-        self.log.unix_millis = now.unix_millis;
-        if let Ok(ledger) = self.endpoints.ledgers.get(id) {
-            ledger.report(&mut self.log, event);
-        }
-    }
-
     /// Counts the rows of a group that have an outcome, and those of a writer that have none.
     pub fn group_rows(&mut self, ledger: LedgerId, group: GroupId) -> Result<(Counts, u64), Error> {
         let counts = self.ledger(ledger)?.group_rows(group);

@@ -337,13 +337,11 @@ fn report_counts_the_batches_that_the_host_has_not_claimed() {
     sender.send_failing();
     sender.send(None);
     let (dismissed, _) = sender.send(None);
-    let now = sender.harness.time();
     for unknown in [2, 1] {
-        let engine = &mut sender.harness.engine;
-        engine.report_unfinished(now, sender.ledger, "was closed");
-        let record = engine.take_records().remove(0);
-        assert!(record.message.starts_with("producer d.i was closed"));
-        let batches = record.batches.unwrap();
+        let warning = sender.ledger().report("was closed").unwrap();
+        assert!(warning.message.starts_with("producer d.i was closed"));
+        assert_eq!(sender.harness.engine.take_records(), []);
+        let batches = warning.counts;
         assert_eq!((batches.failed, batches.unknown), (1, unknown));
         sender.ledger().dismiss(&dismissed);
     }
