@@ -58,10 +58,7 @@ async def load(
 
     async def collect(*, wait: bool) -> None:
         nonlocal warn_at, has_new_failures
-        if wait:
-            finished = [await batches._next(deadline)]
-        else:
-            finished = batches.poll()
+        finished = [await batches._next(deadline)] if wait else batches.poll()
         record.resolve(finished)
         if finished and progress is not None:
             await call_back(progress, record.done, total)

@@ -59,10 +59,7 @@ def load(
 
     def collect(*, wait: bool) -> None:
         nonlocal warn_at, has_new_failures
-        if wait:
-            finished = [batches._next(deadline)]
-        else:
-            finished = batches.poll()
+        finished = [batches._next(deadline)] if wait else batches.poll()
         record.resolve(finished)
         if finished and progress is not None:
             call_back(progress, record.done, total)

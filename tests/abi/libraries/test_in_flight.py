@@ -89,6 +89,41 @@ def test_block_raises_for_failures_that_were_not_returned(
     assert reports(caplog) == []
 
 
+def test_block_raises_the_least_certain_failure(
+    nervix: Any, node: LoopbackNode, session: Any
+) -> None:
+    till = session.open_producer("till")
+    with pytest.raises(nervix.OutcomeUnknown) as raised, nervix.InFlight(till) as batches:  # noqa: PT012
+        for reply in ("Draining", "OwnerLost", "Rejected"):
+            override_reply(node, SUBMIT, reply)
+            batches.submit(ROWS, reply)
+            till.flush()
+    assert raised.value.count == 3
+    till.close()
+
+
+def test_small_batch_does_not_pass_one_that_waits_for_credit(
+    nervix: Any, node: LoopbackNode, session: Any
+) -> None:
+    with session.open_producer("till", credit_batches=4, credit_bytes=8192) as till:
+        large = [{"item": "x" * 5000, "cents": 1}]
+        node.control("delay", kind=SUBMIT, when="after")
+        till.submit(large)
+        waiting = BackgroundCall(lambda: till.submit(large, timeout=TIMEOUT_S))
+
+        def is_refused() -> bool:
+            """Until the large batch has begun to wait, a small one may pass."""
+            with suppress(nervix.DeadlineError):
+                till.submit(ROWS, timeout=0.1).result(timeout=TIMEOUT_S)
+                return False
+            return True
+
+        wait(node, held=1)
+        eventually(is_refused)
+        node.control("release")
+        assert waiting.result().result(timeout=TIMEOUT_S).completed
+
+
 def test_block_that_raises_logs_the_rest_once(
     nervix: Any,
     node: LoopbackNode,

@@ -7,6 +7,7 @@ import importlib
 import pickle
 import signal
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -51,6 +52,38 @@ def test_credentials(nervix: Any) -> None:
         with pytest.raises(nervix.ConnectError) as caught:
             nervix.connect(node.uri, username="default", password="wrong")
     assert caught.value.unauthenticated is (True if nervix.library().bundled else None)
+
+
+@pytest.mark.parametrize(
+    ("server", "password", "options"),
+    [
+        ("127.0.0.1:1", "sesame", {}),
+        ("127.0.0.1:1", "sesame", {"retry_timeout": 1}),
+        ("127.0.0.1:1", "sesame", {"retry_timeout": -1}),
+        ("127.0.0.1:1", "sesame", {"timeout": 0}),
+        ("127.0.0.1:1", "sesame\udcff", {}),
+        ("nervix://ada:sesame@127.0.0.1:1", "", {}),
+        ("nervix://ada:sesame@127.0.0.1:1", "", {"domain": "not a name"}),
+        ("nervix://ada:sesame@127.0.0.1:1", "", {"ca_file": "ours.pem"}),
+        ("nervixs://ada:sesame@127.0.0.1:1", "", {"ca_file": "missing.pem"}),
+        ("nervix://ada:sesame@127.0.0.1:1?retry_timeout=soon", "", {}),
+        ("nervix://ada:sesame/@127.0.0.1:1", "", {}),
+    ],
+    ids=ascii,
+)
+def test_failed_connect_has_the_password_in_no_variable(
+    nervix: Any, monkeypatch: pytest.MonkeyPatch, server: str, password: str, options: Any
+) -> None:
+    """Error reporters send the variables of every frame, also those of chained exceptions."""
+    monkeypatch.setenv("NERVIX_SERVER", server)
+    monkeypatch.setenv("NERVIX_PASSWORD", password)
+    with pytest.raises(nervix.Error) as raised:
+        nervix.connect(**options)
+    error: BaseException | None = raised.value
+    while error is not None:
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            assert frame.f_globals is globals() or "sesame" not in repr(frame.f_locals), frame
+        error = error.__cause__ or error.__context__
 
 
 def test_seeds_and_timeouts(nervix: Any, node: LoopbackNode) -> None:

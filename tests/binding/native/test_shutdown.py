@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -40,6 +41,43 @@ def test_exit_waits_for_a_batch_that_must_be_resent(node: LoopbackNode) -> None:
     result = run_python("-c", f"{script} p.submit([{{'id': 1}}])", node.uri)
     assert (result.returncode, result.stderr) == (0, "")
     assert node.counts()["batches"]["received"] == 4
+
+
+def test_exit_waits_for_a_batch_that_a_callback_submits(node: LoopbackNode) -> None:
+    script = "import nervix_ffi as n, sys; n._native.shutdown.EXIT_FLUSH_TIMEOUT_S = 60;"
+    script += "p = n.connect(sys.argv[1], domain='lab').open_producer('quick');"
+    script += "w = p.writer(linger=60, on_failure=lambda failure: p.submit(failure.rows));"
+    override_reply(node, "SubmitBatchRequest", "Draining")
+    override_reply(node, "SubmitBatchRequest", "Busy", count=3)
+    result = run_python("-c", f"{script} w.write({{'id': 1}})", node.uri)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert node.counts()["batches"]["received"] == 5
+
+
+def test_exit_warning_is_logged_by_the_exit_itself(node: LoopbackNode) -> None:
+    """A daemon thread that took it from the session's log could be stopped before writing it."""
+    result = run_python(program("binding/exit_beside_a_reader"), node.uri)
+    assert (result.returncode, result.stdout) == (0, "MainThread\n"), result.stderr
+
+
+@pytest.mark.unix
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_child_does_not_report_for_its_parent() -> None:
+    class Owner:
+        pass
+
+    class State:
+        def report(self, event: str) -> None:
+            reports.append(event)
+
+    reports: list[str] = []
+    owner = Owner()
+    finalizer = shutdown.exit_flush.track(owner, State())
+    if (child := os.fork()) == 0:
+        del owner
+        os._exit(len(reports))
+    finalizer.detach()
+    assert os.waitpid(child, 0)[1] == 0
 
 
 @pytest.mark.parametrize(("failures", "reported"), [(1, False), (9, True)])

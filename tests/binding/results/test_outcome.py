@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.metadata
 import time
+from dataclasses import fields
 
 import pytest
 from hypothesis import given
@@ -11,9 +12,10 @@ from hypothesis import strategies as st
 
 import nervix_ffi
 from nervix_ffi import Outcome
-from nervix_ffi._results.outcome import Diagnostic, StatementOutcome
+from nervix_ffi._results.outcome import Diagnostic, StatementOutcome, TransactionStatus
+from nervix_ffi._results.outcome_reader import _make_transaction
 from nervix_ffi._sync.producer import SubmissionOutcome
-from nervix_ffi.enums import Disposition, SubmissionResult
+from nervix_ffi.enums import Disposition, SubmissionResult, TransactionState
 
 
 @pytest.mark.parametrize(
@@ -33,6 +35,13 @@ from nervix_ffi.enums import Disposition, SubmissionResult
 )
 def test_caret_position(query: str, span: tuple[int, int], drawn: str) -> None:
     assert Diagnostic("why", span).render(query) == drawn
+
+
+def test_error_of_a_transaction_is_redacted() -> None:
+    query = "CREATE USER ada WITH PASSWORD 'sesame';"
+    reported = dict.fromkeys(field.name for field in fields(TransactionStatus))
+    reported |= {"state": TransactionState.FAILED.value, "error": "'sesame' is too short"}
+    assert "sesame" not in _make_transaction(reported, query).error
 
 
 def test_outcome_repr() -> None:

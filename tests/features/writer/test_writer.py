@@ -22,9 +22,18 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import aio, errors
-from nervix_ffi.enums import EndpointState, SubmissionResult
+from nervix_ffi.enums import Admission, EndpointState, SubmissionResult
 from nervix_ffi.records import WriterStats
-from tests.support import DOMAIN, TIMEOUT_S, connect, count_requests, eventually, node_with, wait
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    connect,
+    count_requests,
+    eventually,
+    node_with,
+    timeouts_paused,
+    wait,
+)
 from tests.support.endpoints import (
     GRAPH,
     count_forbidden_resends,
@@ -193,6 +202,61 @@ def test_block_that_raises_flushes_and_warns(node, caplog, monkeypatch):
             raise KeyError
     (record,) = [record for record in caplog.records if hasattr(record, "completed")]
     assert (record.completed, record.not_admitted) == (1, 2)
+
+
+@pytest.mark.usefixtures("each_api")
+@pytest.mark.parametrize("checkpoint", ["flush", "close"])
+@pytest.mark.parametrize("writer_is", ["kept", "collected", "handled", "flushed"])
+def test_producer_raises_for_rows_that_a_writer_gave_up(node, checkpoint, writer_is):
+    with connect(node) as session, session.open_producer("quick") as producer:
+        node.control("suspend", domain=DOMAIN, ingestor="quick")
+        eventually(lambda: producer.admission != Admission.OPEN)
+        writer = producer.writer(on_failure=[].append if writer_is == "handled" else None)
+        writer.write(*rows(1))
+        with pytest.raises(errors.DeadlineError) as timeout:
+            writer.close(timeout=0)
+        assert "buffered" not in str(timeout.value)
+        if writer_is == "flushed":
+            with pytest.raises(errors.NotAdmitted):
+                writer.flush()
+        elif writer_is == "collected":
+            del writer, timeout
+            gc.collect()
+        if writer_is in ("kept", "collected"):
+            with pytest.raises(errors.NotAdmitted) as raised:
+                getattr(producer, checkpoint)(timeout=TIMEOUT_S)
+            assert [failed.rows for failed in raised.value.failed_rows] == [rows(1)]
+        getattr(producer, checkpoint)(timeout=TIMEOUT_S)
+        assert session.stats()["batches_failed"] == 1
+
+
+def test_close_waits_for_a_batch_that_the_callback_submits(node, session):
+    def resend(failure):
+        override_reply(node, SUBMIT, "Busy", count=3)  # Closing would refuse it between two tries.
+        resent.append(producer.submit(failure.rows))
+
+    resent = []
+    producer = session.open_producer("quick")
+    producer.writer(on_failure=resend, linger=NEVER).write(*rows(1))
+    override_reply(node, SUBMIT, "Draining")
+    producer.close(timeout=TIMEOUT_S)
+    assert [submission.outcome.completed for submission in resent] == [True]
+
+
+def test_log_is_forwarded_while_a_write_waits(node, session, monkeypatch):
+    def on_record(record):
+        if "lost the connection" in record.getMessage():
+            cancel.trigger()
+
+    cancel = nervix_ffi.CancelToken()
+    producer = session.open_producer("quick")
+    writer = producer.writer(batch_rows=1, buffer_batches=1, on_failure=[].append)
+    node.control("suspend", domain=DOMAIN, ingestor="quick")
+    eventually(lambda: producer.admission != Admission.OPEN)
+    writer.write(*rows(1))
+    monkeypatch.setattr(logging.getLogger("nervix_ffi"), "filters", [on_record])
+    with timeouts_paused(lambda: [node.control("cut")]), pytest.raises(errors.CancelledError):
+        writer.write(*rows(2), timeout=TIMEOUT_S, cancel=cancel)
 
 
 @pytest.mark.usefixtures("each_api")

@@ -424,17 +424,61 @@ fn writer_flush_answers_only_for_its_writer() {
 }
 
 #[test]
-fn closed_writer_keeps_its_failures_to_itself() {
-    let mut setup = Setup::new(options());
-    setup.set_admission(ProducerAdmission::Suspended);
-    setup.write("a");
-    let earlier = setup.begin_flush(None, false);
-    setup.abort();
-    let later = setup.begin_flush(None, false);
-    setup.settle(false);
-    assert!(setup.reported(later).is_empty());
-    assert_eq!(setup.unreported(Some(setup.writer)), ["a"]);
-    assert_eq!(setup.reported(earlier), ["a"]);
+fn rows_that_a_writer_gave_up_are_reported_once() {
+    for (is_freed, reporter) in [(false, None), (true, None), (false, Some(()))] {
+        let mut setup = Setup::new(options());
+        setup.set_admission(ProducerAdmission::Suspended);
+        setup.write("a");
+        setup.abort();
+        setup.settle(false);
+        if is_freed {
+            setup.enter(|engine, now, id| engine.free_group(now, id.ledger, id.group));
+        }
+        assert_eq!(setup.unreported(reporter.map(|()| setup.writer)), ["a"]);
+        assert!(setup.unreported(None).is_empty());
+        assert_eq!(setup.harness.engine.counts().batches_failed, 1);
+    }
+}
+
+#[test]
+fn writer_that_is_freed_during_a_flush_is_reported_once() {
+    for was_read in [false, true] {
+        let mut setup = Setup::new(options());
+        setup.set_admission(ProducerAdmission::Suspended);
+        let (flush, _) = setup.begin_flush(None, false);
+        setup.write("a");
+        if was_read {
+            assert_eq!(setup.ledger().read_flush(flush).count, 0);
+        }
+        setup.enter(|engine, now, id| engine.free_group(now, id.ledger, id.group));
+        if !was_read {
+            assert_eq!(setup.ledger().read_flush(flush).count, 1);
+        }
+        setup.ledger().acknowledge_flush(flush);
+        assert_eq!(setup.unreported(None).len(), usize::from(was_read));
+    }
+}
+
+#[test]
+fn failures_of_freed_writers_need_bounded_memory() {
+    let mut setup = Setup::single_rows();
+    for number in 0..150 {
+        setup.write("a");
+        let request = setup.sends("a");
+        if number != 120 {
+            setup.reply(request, batch_failed(ProcessingFailure::Rejected));
+        }
+        let old = setup.add_writer(WriterOptions {
+            batch_rows: 1,
+            ..options()
+        });
+        setup.enter(|engine, now, _| engine.free_group(now, old.ledger, old.group));
+    }
+    let (flush, _) = setup.begin_flush(None, false);
+    let report = setup.ledger().read_flush(flush);
+    assert_eq!((report.listed.len(), report.count), (100, 150));
+    let result = report.least_certain.unwrap().outcome().unwrap().result;
+    assert!(matches!(result, SubmissionResult::OutcomeUnknown(_)));
 }
 
 #[test]
@@ -613,6 +657,8 @@ fn buffered_rows_fail_after_the_retry_timeout() {
     assert!(receipts[0].outcome().is_none());
     setup.harness.advance(1);
     assert!(receipts.iter().all(|receipt| is_not_admitted(receipt)));
+    let counts = setup.harness.engine.counts();
+    assert_eq!((counts.batches_sent, counts.batches_failed), (2, 2));
 }
 
 #[test]
