@@ -38,7 +38,7 @@ class CancelToken:
 
     >>> cancel = nervix_ffi.CancelToken()
     >>> cancel.trigger()
-    >>> session.execute("SHOW CLUSTER STATUS;", cancel=cancel)
+    >>> session.next_event(cancel=cancel)
     Traceback (most recent call last):
     nervix_ffi.errors.CancelledError: ...
 
