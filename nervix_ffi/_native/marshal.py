@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from nervix_ffi import errors
 from nervix_ffi._native.library import VARIABLE, compiled, ffi, has_extension, lib, library
 from nervix_ffi._native.owner import Owner, adopt
-from nervix_ffi._native.uncertainty import UNCERTAIN_CLASSES, UncertainClosedError
+from nervix_ffi._native.uncertainty import UncertainClosedError, UncertainProtocolError
 from nervix_ffi._util.enum import enum_or_int
 from nervix_ffi._util.text import one_line
 from nervix_ffi._util.times import Duration
@@ -178,10 +178,13 @@ def read_error(error: CData, lib: Lib = lib) -> errors.Error:
         cause := call_with_outputs(lib.nxx_error_cause, error, out="nx_error_kind text")
     ):
         problem = one_line(cause[1])
-        if kind is errors.UncertainError:
-            kind = UNCERTAIN_CLASSES.get(ERROR_CLASSES.get(cause[0], kind), kind)
-        if issubclass(kind, UncertainClosedError):  # It gives the advice in Python's terms.
-            message = problem
+        if cause[0] == ErrorKind.CLOSED and kind is errors.UncertainError:
+            kind = UncertainClosedError
+            message = problem  # That class gives the advice, in Python's terms.
+        elif cause[0] == ErrorKind.CLOSED:
+            kind = errors.ClosedError
+        elif cause[0] == ErrorKind.PROTOCOL and kind is errors.UncertainError:
+            kind = UncertainProtocolError
     exception = kind(one_line(message))
     exception._problem = problem
     if isinstance(exception, (errors.ConnectError, errors.ClosedError)) and has_extension(

@@ -38,7 +38,7 @@ class UncertainClosedError(ClosedError, UncertainError):
 
 
 #: The subclass of each error that is also an UncertainError.
-UNCERTAIN_CLASSES: dict[type[Error], type[Error]] = {
+_UNCERTAIN_CLASSES: dict[type[Error], type[Error]] = {
     DeadlineError: UncertainDeadlineError,
     CancelledError: UncertainCancelledError,
     ProtocolError: UncertainProtocolError,
@@ -48,14 +48,14 @@ UNCERTAIN_CLASSES: dict[type[Error], type[Error]] = {
 
 def mark_uncertain(error: BaseException) -> None:
     """Make an error that ends the wait for an outcome an UncertainError too. Others are ignored."""
-    if isinstance(error, Error) and type(error) in UNCERTAIN_CLASSES:
-        error.__class__ = UNCERTAIN_CLASSES[type(error)]
+    if isinstance(error, Error) and type(error) in _UNCERTAIN_CLASSES:
+        error.__class__ = _UNCERTAIN_CLASSES[type(error)]
 
 
 def without_effect(error: UncertainError, consequence: str) -> Error:
     """Restate the error of a command for a call that ran it, and that leaves nothing to recover."""
     fallback = RejectedError if isinstance(error, MalformedRequest) else TransportError
-    kind = next((kind for kind in UNCERTAIN_CLASSES if isinstance(error, kind)), fallback)
+    kind = next((kind for kind in _UNCERTAIN_CLASSES if isinstance(error, kind)), fallback)
     restated = kind(f"{consequence}: {error._problem or error.args[0]}")
     if isinstance(restated, ClosedError) and isinstance(error, ClosedError):
         restated.unauthenticated = error.unauthenticated

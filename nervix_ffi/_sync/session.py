@@ -675,7 +675,10 @@ class Session(Uncopyable):
         except BaseException as error:
             lib.nxx_execution_close_source(execution._pointer)
             if isinstance(error, UncertainError):
-                raise without_effect(error, "no subscription was opened") from None
+                restated = without_effect(error, "no subscription was opened")
+                restated.execution = execution
+                restated.reference = execution.reference
+                raise restated from None
             raise
 
     def subscription(self, outcome: Outcome) -> Subscription:

@@ -21,7 +21,7 @@ def test_token_cancels_current_and_later_calls(session: Session) -> None:
         wait_until_blocked(2)
         cancel.trigger()
         calls.append(pool.submit(connect, "http://wait", cancel=cancel))
-    assert {type(call.exception()) for call in calls} == {errors.CancelledError}
+    assert all(isinstance(call.exception(), errors.CancelledError) for call in calls)
     assert [call.exception().reference for call in calls] == [REFERENCE, None, None]
     assert session.execute("x").completed
 

@@ -15,7 +15,10 @@ def test_error_class_and_attributes(session: Session, kind: ErrorKind) -> None:
     query = f"error {kind.value}"
     with pytest.raises(errors.Error) as caught:
         session.execute(query)
-    assert caught.type is ERROR_CLASSES[kind]
+    if kind.name in ("DEADLINE", "CANCELLED", "PROTOCOL", "CLOSED"):
+        assert caught.type.__bases__ == (ERROR_CLASSES[kind], errors.UncertainError)
+    else:
+        assert caught.type is ERROR_CLASSES[kind]
     assert (caught.value.reference, caught.value.execution.query) == (REFERENCE, query)
     assert (caught.value.refusal is OpenRefusal.DOMAIN_STOPPED) == (kind is ErrorKind.REJECTED)
 

@@ -111,7 +111,7 @@ def test_close_ends_blocked_calls(session: Session) -> None:
         calls = [pool.submit(session.execute, "wait") for _ in range(2)]
         calls += [pool.submit(session.next_event) for _ in range(2)]
         wait_until_blocked(4)
-    assert {type(call.exception()) for call in calls} == {errors.ClosedError}
+    assert all(isinstance(call.exception(), errors.ClosedError) for call in calls)
     assert [call.exception().reference for call in calls] == [REFERENCE, REFERENCE, None, None]
 
 

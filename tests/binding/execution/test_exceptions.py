@@ -56,8 +56,9 @@ def test_interruption_carries_the_execution(interrupt, kind: type[BaseException]
     for _ in range(2):  # An instance can be raised again.
         execution = interrupt(error)
         assert (error.execution, error.reference) == (execution, execution.reference)
+    assert isinstance(error, kind)
     for clone in (pickle.loads(pickle.dumps(error)), copy.deepcopy(error)):
-        assert (type(clone), clone.args, clone.note) == (kind, ("why",), 1)
+        assert (type(clone), clone.args, clone.note) == (type(error), ("why",), 1)
         assert (clone.execution, clone.reference) == (None, execution.reference)
 
 

@@ -218,7 +218,9 @@ def test_uncertain_command_is_reported_and_recovered(
         execution = session.prepare(CREATE)
         error = scenario(node, execution)
         is_final = scenario is retry_refused
-        assert type(error) is (nervix_ffi.MalformedRequest if is_final else ERROR_CLASSES[kind])
+        assert isinstance(error, ERROR_CLASSES[kind])
+        assert isinstance(error, nervix_ffi.UncertainError)
+        assert isinstance(error, nervix_ffi.MalformedRequest) == is_final
         assert (error.reference, error.execution) == (execution.reference, execution)
         assert not isinstance(error, nervix_ffi.CommandFailed)
         message = str(error)

@@ -133,8 +133,12 @@ class Calls:
             raise error
         if error.reference != execution.reference or error.execution is not execution:
             self._ledger.fail(f"the error of {execution!r} is about {error.reference}: {error}")
-        if isinstance(error, nervix_ffi.UncertainError) and not (
-            execution.reference in str(error) and "may have" in str(error)
+        # A timeout or a token is uncertain even if the command was not sent.
+        is_stopped = isinstance(error, (nervix_ffi.DeadlineError, nervix_ffi.CancelledError))
+        if (
+            isinstance(error, nervix_ffi.UncertainError)
+            and not is_stopped
+            and not (execution.reference in str(error) and "may have" in str(error))
         ):
             self._ledger.fail(f"an uncertain command's error does not say so: {error}")
         self._ledger.mark_uncertain(execution.reference, type(error).__name__)
