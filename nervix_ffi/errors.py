@@ -132,7 +132,8 @@ class UncertainError(Error):
     * **A settlement:** expect a redelivery. After a timeout or a token, you can settle again.
 
     ``execution`` is None for a batch and a settlement. An error of another class can follow effects
-    too, but they are known: see ProcessingFailed and ``Producer.load``.
+    too: see ProcessingFailed. A ``load`` that fails for another reason, such as a bad row, keeps
+    that class even if its ``load_result`` has unknown rows.
 
     Attributes:
         outcome: The reply to a command, if there was one, or the outcome of an OutcomeUnknown.

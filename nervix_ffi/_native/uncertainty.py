@@ -9,6 +9,7 @@ from nervix_ffi.errors import (
     Error,
     MalformedRequest,
     ProtocolError,
+    ReferenceExpired,
     RejectedError,
     TransportError,
     UncertainError,
@@ -54,7 +55,8 @@ def mark_uncertain(error: BaseException) -> None:
 
 def without_effect(error: UncertainError, consequence: str) -> Error:
     """Restate the error of a command for a call that ran it, and that leaves nothing to recover."""
-    fallback = RejectedError if isinstance(error, MalformedRequest) else TransportError
+    is_final = isinstance(error, (MalformedRequest, ReferenceExpired))
+    fallback = RejectedError if is_final else TransportError
     kind = next((kind for kind in _UNCERTAIN_CLASSES if isinstance(error, kind)), fallback)
     restated = kind(f"{consequence}: {error._problem or error.args[0]}")
     if isinstance(restated, ClosedError) and isinstance(error, ClosedError):

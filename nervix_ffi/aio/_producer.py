@@ -352,7 +352,7 @@ class Producer(Endpoint):
         Raises:
             BatchFailed: Batches failed, as in ``flush``.
             DeadlineError: The timeout expired. If batches had no outcome yet, it is also an
-                UncertainError, and closing again raises BatchFailed for those that failed.
+                UncertainError. Close again to get BatchFailed for any batches that failed.
         """
         deadline = Deadline(timeout, cancel)
         ledger = self._ledger

@@ -58,9 +58,11 @@ from nervix_ffi.aio._transaction import Transaction
 from nervix_ffi.aio._wait import follow_log, opens, pause, wait
 from nervix_ffi.enums import ConnectionState, OpenRefusal
 from nervix_ffi.errors import (
+    CancelledError,
     ClosedError,
     CommandFailed,
     ConnectError,
+    DeadlineError,
     Error,
     InvalidArgumentError,
     RejectedError,
@@ -680,8 +682,9 @@ class Session(Uncopyable):
             lib.nxx_execution_close_source(execution._pointer)
             if isinstance(error, UncertainError):
                 restated = without_effect(error, "no subscription was opened")
-                restated.execution = execution
-                restated.reference = execution.reference
+                if isinstance(error, (DeadlineError, CancelledError)):  # A rerun opens it.
+                    restated.execution = execution
+                    restated.reference = execution.reference
                 raise restated from None
             raise
 
