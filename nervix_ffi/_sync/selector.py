@@ -11,6 +11,7 @@ from nervix_ffi._native.handle import TOKEN
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import require
 from nervix_ffi._native.owner import Owner
+from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._native.waker import Waker
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._sync.execution import Execution
@@ -122,7 +123,8 @@ class Selector(Uncopyable):
             it is closed. A command stays ready until it is removed.
 
         Raises:
-            DeadlineError: Nothing became ready in time.
+            DeadlineError: Nothing became ready in time. If batches or commands are in flight, they
+                stay so, and it is also an UncertainError.
         """
         deadline = Deadline(timeout, cancel)
         pause = Pause(self._waker)
@@ -140,6 +142,10 @@ class Selector(Uncopyable):
                 waits = [pause, *watches.values(), *running]
                 self._waker.sleep(min(each.remaining() for each in waits))
             return ready
+        except Error as error:
+            if any(isinstance(source, Execution) or len(source) for source in self._sources):
+                mark_uncertain(error)
+            raise
         finally:
             for each in (pause, *watches.values()):
                 each.end()

@@ -181,7 +181,8 @@ class Transaction(Uncopyable):
         # The reply to an interrupted COMMIT may have ended the transaction. A new COMMIT would
         # then be refused, even if that one succeeded. Only the bundled library sees that reply.
         is_unanswered = library().bundled and self._binding() != TransactionBinding.FINISHED
-        if self._commit is None or is_unanswered:
+        # On a closed session, only the earlier COMMIT can report that it may have run.
+        if self._commit is None or (is_unanswered and not self._session.closed):
             self._commit = self._prepare("COMMIT;", expected)
             self._commit._on_outcome = self._record_commit
         return self._commit.run(timeout=timeout, cancel=cancel)

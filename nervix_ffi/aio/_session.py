@@ -155,6 +155,7 @@ async def connect(
     settings = read_settings(
         server, domain=domain, username=username, password=password, ca_file=ca_file, **timeouts
     )
+    del password  # Error reporters print variables, and it may have come from connect_options().
     settings.warn_about_cleartext()
     try:
         return await _connect(settings, Deadline(timeout, cancel))
@@ -296,10 +297,9 @@ class Session(Uncopyable):
         """
         deadline = Deadline(timeout, cancel)
         while (notice := self._pop_notice()) is None:
-            if self.closed:
-                raise ClosedError("the session was closed")
+            self._require_alive()
             deadline.check("no notice arrived")
-            await pause(self._handle, deadline, until=lambda: self._notices)
+            await pause(self._handle, deadline, until=lambda: self._notices or self._is_refused())
         return notice
 
     def _pop_notice(self) -> Notice | None:
@@ -319,7 +319,22 @@ class Session(Uncopyable):
         self._last_status = status
         return status
 
+    def _is_refused(self) -> bool:
+        return self.connection_state == ConnectionState.REFUSED
+
+    def _require_alive(self) -> None:
+        """Raise if the session has ended, for a call that does not ask the library."""
+        self._handle.require_open()
+        if self._is_refused():
+            error = ClosedError(
+                "the session is closed: the credentials were refused; "
+                "open a new session with a valid user name and password"
+            )
+            error.unauthenticated = True
+            raise error
+
     async def _open_sibling(self, deadline: Deadline) -> Session:
+        self._require_alive()
         return await _connect(self._settings, deadline)
 
     # Commands
@@ -600,7 +615,7 @@ class Session(Uncopyable):
         out = Owner("nxx_text", lib.nxx_text_free)
         # The configured servers may be down while this session has moved to another node.
         servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
-        self._handle.require_open()
+        self._require_alive()
         async with await _connect(replace(self._settings, servers=servers), deadline) as other:
             arguments = name, len(name), TOKEN, out.address
             await wait(other._handle, lib.nxx_session_snapshot, deadline, *arguments)

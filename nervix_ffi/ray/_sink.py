@@ -86,8 +86,9 @@ class RoamingProducer:
         servers = target.connect_options["server"]
         first = self._turn % len(servers)
         self._turn += 1
-        options = {**target.connect_options, "server": servers[first:] + servers[:first]}
-        self._session = nervix_ffi.connect(**options, timeout=timeout)
+        rotated = {"server": servers[first:] + servers[:first]}
+        # Error reporters print variables, so the password is in none.
+        self._session = nervix_ffi.connect(**(target.connect_options | rotated), timeout=timeout)
         self.producer = self._session.open_producer(
             target.ingestor,
             target.fields,

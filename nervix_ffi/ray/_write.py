@@ -120,10 +120,9 @@ def write(
         store = None if unprocessed_path is None else RowStore(unprocessed_path)
         if store is not None:
             store.check_empty()
-        with connect(server, **connect_options) as session:
-            resolved = session.connect_options()
         schema = None if fields is None else Schema(fields)
-        target = Target(ingestor, schema, credit_bytes, open_timeout, resolved)
+        with connect(server, **connect_options) as session:
+            target = Target(ingestor, schema, credit_bytes, open_timeout, session.connect_options())
         with closing(RoamingProducer(target, 0)) as sender:
             producer = sender.open()
             producer.validate([], **(read_options or {}))

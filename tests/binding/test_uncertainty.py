@@ -16,6 +16,7 @@ from nervix_ffi.enums import EndpointState
 from tests.support import (
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
+    BackgroundCall,
     connect,
     counts,
     eventually,
@@ -268,6 +269,37 @@ def test_refused_credentials_are_the_reason_of_every_later_call(node, prepare):
                 call(timeout=TIMEOUT_S)
     assert type(raised.value) is errors.ClosedError
     assert raised.value.unauthenticated
+
+
+@pytest.mark.rule("T-5")
+@pytest.mark.parametrize("call", ["next_notice", "graph", "plan"])
+def test_refused_session_waits_for_nothing_and_opens_no_other(node, call):
+    session = connect(node)
+    arguments = [CREATE] if call == "plan" else []
+    witness = session.open_producer("quick")  # With it, the session reconnects by itself.
+    notice = BackgroundCall(session.next_notice)
+    refuse_credentials(node)
+    with pytest.raises(errors.ClosedError):
+        notice.result()
+    with pytest.raises(errors.ClosedError) as raised:
+        getattr(session, call)(*arguments, timeout=TIMEOUT_S)
+    assert raised.value.unauthenticated
+    assert (counts(node)["calls"]["unauthenticated"], witness.state) == (1, EndpointState.CLOSED)
+
+
+def test_commit_stays_uncertain_after_close(node):
+    session = connect(node)
+    call, close = commit(session)
+    node.control("delay")
+    with (
+        timeouts_paused(lambda: counts(node)["held"]),
+        pytest.raises(errors.DeadlineError) as first,
+    ):
+        call(timeout=0.01)
+    close()
+    with pytest.raises(errors.UncertainError) as second:
+        call()
+    assert second.value.reference == first.value.reference
 
 
 def test_load_that_fails_for_another_reason_keeps_its_class(node, session, monkeypatch):

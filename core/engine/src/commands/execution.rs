@@ -262,14 +262,22 @@ impl Execution {
 fn describe_download_failure(failure: &Failure) -> Error {
     const FETCH: &str = "execute the same execution again to fetch it";
     let is_stopped = matches!(failure, Failure::Stopped(..));
-    let Error { kind, message, .. } = failure.cause();
-    let (kind, advice) = match kind {
-        ErrorKind::Rejected => (kind, "make another backup"),
-        ErrorKind::Closed => (kind, "recover the command in a new session to fetch it"),
-        _ if is_stopped => (kind, FETCH),
+    let cause = failure.cause();
+    let (kind, advice) = match cause.kind {
+        ErrorKind::Rejected => (cause.kind, "make another backup"),
+        ErrorKind::Closed => (
+            cause.kind,
+            "recover the command in a new session to fetch it",
+        ),
+        _ if is_stopped => (cause.kind, FETCH),
         _ => (ErrorKind::Transport, FETCH),
     };
+    let reason = &cause.message;
     let message =
-        format!("the backup completed, but its archive was not downloaded: {message}; {advice}");
-    Error::new(kind, message)
+        format!("the backup completed, but its archive was not downloaded: {reason}; {advice}");
+    Error {
+        // A cause with CLOSED would say that the command had no effect.
+        cause: is_stopped.then(|| Box::new(cause)),
+        ..Error::new(kind, message)
+    }
 }
