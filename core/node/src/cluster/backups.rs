@@ -6,13 +6,12 @@ use nervix_wire::types::{
     BackupArchiveHolder, BackupArchiveSummary, BackupCut, BackupCutKind, BackupDomainSummary,
     BackupDownloadFailed, BackupDownloadFailure, BackupDownloadPart, BackupResources,
     CommandCompleted, CommandDisposition, CommandOutcome, CommandRequest, Fingerprint,
-    RequestRejected,
 };
 use nervix_wire::ProtocolVersion;
 use tokio::task::block_in_place;
 
 use super::transactions::leader_redirect;
-use super::{endpoints, invalid, recorded_outcome, redirect, Cluster, State};
+use super::{endpoints, recorded_outcome, redirect, Cluster, State};
 use crate::archive::spool::Spool;
 use crate::cluster::executions::{is_reference, Content};
 use crate::cluster::session::Session;
@@ -74,7 +73,7 @@ impl Cluster {
         session: &Session,
         request: &CommandRequest,
         statements: &[split::Statement<'_>],
-    ) -> Option<Result<CommandOutcome, RequestRejected>> {
+    ) -> Option<CommandOutcome> {
         let [only_statement] = statements else {
             return None;
         };
@@ -95,7 +94,7 @@ impl Cluster {
         session: &Session,
         request: &CommandRequest,
         statement: &Statement,
-    ) -> Result<CommandOutcome, RequestRejected> {
+    ) -> CommandOutcome {
         let _guard = self.archive_lock.lock();
         let reference = request.execution_reference.as_str();
         let content = Content {
@@ -109,12 +108,10 @@ impl Cluster {
         let captured = {
             let mut state = self.state.lock();
             if state.leader != Some(session.node) {
-                return Ok(redirect(&state, reference));
+                return redirect(&state, reference);
             }
-            let known = recorded_outcome(&mut state, reference, &content)
-                .map_err(|reference_error| invalid("execution_reference", reference_error.0))?;
-            if let Some(outcome) = known {
-                return Ok(outcome);
+            if let Some(outcome) = recorded_outcome(&mut state, reference, &content) {
+                return outcome;
             }
             self.capture(&state, request.domain.as_deref(), statement)
         };
@@ -153,7 +150,7 @@ impl Cluster {
         self.counts.count_execution(reference);
         let recorded = outcome.clone();
         state.records.record(now, reference, content, recorded);
-        Ok(outcome)
+        outcome
     }
 
     fn capture(

@@ -45,11 +45,9 @@ pub(crate) enum Admission {
     Recovered(Box<CommandOutcome>),
     Conflict(ExecutionReferenceConflictKind),
     Expired,
+    /// The reference cannot stand for a command, for this reason.
+    Invalid(&'static str),
 }
-
-/// The reason that a reference is invalid.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BadReference(pub String);
 
 #[derive(Debug)]
 struct Record {
@@ -84,33 +82,32 @@ impl Records {
         machine_now: i64,
         reference: &str,
         content: &Content,
-    ) -> Result<Admission, BadReference> {
-        let created_millis = uuid_v7_millis(reference).ok_or_else(|| {
-            BadReference("the execution reference of this command must be a UUIDv7".to_owned())
-        })?;
+    ) -> Admission {
+        let Some(created_millis) = uuid_v7_millis(reference) else {
+            return Admission::Invalid("the execution reference of this command must be a UUIDv7");
+        };
         if let Some(record) = self.records.get(reference) {
             if now.saturating_sub(record.recorded_at) <= self.validity_nanos {
-                return Ok(match record.content.conflict_with(content) {
+                return match record.content.conflict_with(content) {
                     Some(kind) => Admission::Conflict(kind),
                     None => Admission::Recovered(Box::new(record.outcome.clone())),
-                });
+                };
             }
             self.expire(reference);
         }
         if self.reclaimed.contains(reference) {
-            return Ok(Admission::Expired);
+            return Admission::Expired;
         }
         let age_millis = (machine_now / 1_000_000).saturating_sub(created_millis);
         if age_millis < -FUTURE_TOLERANCE_MILLIS {
-            return Err(BadReference(
-                "the execution reference is more than five minutes ahead of the cluster's clock"
-                    .to_owned(),
-            ));
+            return Admission::Invalid(
+                "the execution reference is more than five minutes ahead of the cluster's clock",
+            );
         }
         if age_millis > self.validity_nanos / 1_000_000 {
-            return Ok(Admission::Expired);
+            return Admission::Expired;
         }
-        Ok(Admission::New)
+        Admission::New
     }
 
     pub(crate) fn record(
@@ -253,7 +250,7 @@ mod tests {
         let reference = reference(NOW, 1);
         assert!(matches!(
             records.admit(NOW, NOW, &reference, &content()),
-            Ok(Admission::New)
+            Admission::New
         ));
         records.record(NOW, &reference, content(), outcome(&reference));
         (records, reference)
@@ -280,16 +277,14 @@ mod tests {
             "018bcfe5x6800-7000-8000-000000000001".to_owned(),
             reference(NOW + 6 * MINUTE, 1),
         ] {
+            let admission = records.admit(NOW, NOW, &invalid_reference, &content());
             assert!(
-                records
-                    .admit(NOW, NOW, &invalid_reference, &content())
-                    .is_err(),
+                matches!(admission, Admission::Invalid(_)),
                 "{invalid_reference}"
             );
         }
-        assert!(records
-            .admit(NOW, NOW, &reference(NOW + 4 * MINUTE, 1), &content())
-            .is_ok());
+        let admission = records.admit(NOW, NOW, &reference(NOW + 4 * MINUTE, 1), &content());
+        assert!(matches!(admission, Admission::New));
         assert_eq!(uuid_v7_millis(&reference(NOW, 1)), Some(NOW / 1_000_000));
     }
 
@@ -297,10 +292,7 @@ mod tests {
     #[test]
     fn retry_recovers_outcome() {
         let (mut records, reference) = records();
-        match records
-            .admit(NOW + 14 * MINUTE, NOW, &reference, &content())
-            .unwrap()
-        {
+        match records.admit(NOW + 14 * MINUTE, NOW, &reference, &content()) {
             Admission::Recovered(recovered) => assert_eq!(recovered.message, "done"),
             other => panic!("{other:?}"),
         }
@@ -341,7 +333,7 @@ mod tests {
             ),
         ];
         for (expected, repeated) in cases {
-            match records.admit(NOW, NOW, &reference, &repeated).unwrap() {
+            match records.admit(NOW, NOW, &reference, &repeated) {
                 Admission::Conflict(kind) => assert_eq!(kind, expected),
                 other => panic!("{other:?}"),
             }
@@ -355,19 +347,19 @@ mod tests {
         let later_time = NOW + 16 * MINUTE;
         assert!(matches!(
             records.admit(later_time, NOW, &recorded, &content()),
-            Ok(Admission::Expired)
+            Admission::Expired
         ));
         assert!(matches!(
             records.admit(later_time, NOW, &recorded, &content()),
-            Ok(Admission::Expired)
+            Admission::Expired
         ));
         assert!(matches!(
             records.admit(NOW, later_time, &reference(NOW, 2), &content()),
-            Ok(Admission::Expired)
+            Admission::Expired
         ));
         assert!(matches!(
             records.admit(later_time, NOW, &reference(NOW, 3), &content()),
-            Ok(Admission::New)
+            Admission::New
         ));
         assert!(!records.expire("unknown"));
     }

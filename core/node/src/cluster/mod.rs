@@ -37,7 +37,7 @@ use tokio::sync::Notify;
 use self::backups::RetainedBackup;
 use self::endpoints::Endpoints;
 use crate::cluster::clock::{system_time_nanos, Clock};
-use crate::cluster::executions::{is_reference, Admission, BadReference, Content, Records};
+use crate::cluster::executions::{is_reference, Admission, Content, Records};
 use crate::cluster::session::Session;
 use crate::cluster::transaction_store::Transactions;
 use crate::config::Account;
@@ -446,7 +446,7 @@ impl Cluster {
                 answer.disposition.clone(),
                 answer.message.clone(),
             ),
-            _ => self.admit(session, request)?,
+            _ => self.admit(session, request),
         };
         if let Some(answer) = answer.filter(|answer| answer.execute) {
             outcome.disposition = answer.disposition;
@@ -465,11 +465,7 @@ impl Cluster {
         Ok(outcome)
     }
 
-    fn admit(
-        self: &Arc<Self>,
-        session: &Session,
-        request: &CommandRequest,
-    ) -> Result<CommandOutcome, RequestRejected> {
+    fn admit(self: &Arc<Self>, session: &Session, request: &CommandRequest) -> CommandOutcome {
         let reference = request.execution_reference.as_str();
         let statements = split::split(&request.query);
         let own_request = statements
@@ -480,7 +476,7 @@ impl Cluster {
                 "`{}` is not a command; a client sends {request} for it",
                 statement.abbreviate()
             );
-            return Ok(refuse_statement(reference, statement, message));
+            return refuse_statement(reference, statement, message);
         }
         if let Some(backup) = self.backup(session, request, &statements) {
             return backup;
@@ -494,20 +490,20 @@ impl Cluster {
         session: &Session,
         request: &CommandRequest,
         statements: &[Statement<'_>],
-    ) -> Result<CommandOutcome, RequestRejected> {
+    ) -> CommandOutcome {
         let reference = request.execution_reference.as_str();
         let now = state.clock.now();
         state.transactions.sweep(now);
         if let Some(refusal) = self.check_combination(state, session, request, statements) {
-            return Ok(refusal);
+            return refusal;
         }
         if statements.len() <= 1 && World::served_by_any_node(&request.query) {
-            return Ok(self
+            return self
                 .execute_command(state, session, request, statements)
-                .outcome);
+                .outcome;
         }
         if state.leader != Some(session.node) {
-            return Ok(redirect(state, reference));
+            return redirect(state, reference);
         }
         let content = Content {
             query: request.query.clone(),
@@ -516,22 +512,24 @@ impl Cluster {
             position: request.expected_transaction_position,
             preview: request.expected_preview.clone(),
         };
-        let recorded = recorded_outcome(state, reference, &content)
-            .map_err(|error| invalid("execution_reference", error.0))?;
-        if let Some(outcome) = recorded {
+        if let Some(outcome) = recorded_outcome(state, reference, &content) {
+            if outcome.origin != OutcomeOrigin::Recovered {
+                // Nervix parses a command before it looks at the reference.
+                return refuse_unparsable(session, reference, statements).unwrap_or(outcome);
+            }
             if let Some(status) = &outcome.transaction {
                 state
                     .transactions
                     .bind_detached(session.id, &status.transaction_id);
             }
-            return Ok(outcome);
+            return outcome;
         }
         let decision = self.execute_command(state, session, request, statements);
         if decision.recorded {
             let outcome = decision.outcome.clone();
             state.records.record(now, reference, content, outcome);
         }
-        Ok(decision.outcome)
+        decision.outcome
     }
 
     /// Runs a statement without a session, for `--load` and the control endpoint.
@@ -965,6 +963,26 @@ fn refuse_statement(reference: &str, statement: &Statement<'_>, message: String)
     }
 }
 
+/// Builds the outcome for the first syntax error of a request, if it has one.
+fn refuse_unparsable(
+    session: &Session,
+    reference: &str,
+    statements: &[Statement<'_>],
+) -> Option<CommandOutcome> {
+    statements.iter().find_map(|statement| {
+        let error = parse_as(statement.text, session.outbox.dialect.protocol).err()?;
+        let failure = crate::graph::Failure::from(error);
+        failure.unsupported.is_none().then(|| CommandOutcome {
+            diagnostics: transactions::offset_spans(failure.diagnostics, statement.start),
+            ..CommandOutcome::plain(
+                reference,
+                CommandDisposition::RequestFailed,
+                failure.message,
+            )
+        })
+    })
+}
+
 fn endpoints(node: &Node) -> LeaderEndpoints {
     LeaderEndpoints {
         node: node.name.clone(),
@@ -973,18 +991,21 @@ fn endpoints(node: &Node) -> LeaderEndpoints {
     }
 }
 
-/// Returns the outcome for a recorded, conflicting or expired reference.
+/// Returns the outcome for a recorded, conflicting, expired or invalid reference.
 fn recorded_outcome(
     state: &mut State,
     reference: &str,
     content: &Content,
-) -> Result<Option<CommandOutcome>, BadReference> {
+) -> Option<CommandOutcome> {
     let now = state.clock.now();
     let admission = state
         .records
-        .admit(now, system_time_nanos(), reference, content)?;
-    Ok(Some(match admission {
-        Admission::New => return Ok(None),
+        .admit(now, system_time_nanos(), reference, content);
+    Some(match admission {
+        Admission::New => return None,
+        Admission::Invalid(reason) => {
+            CommandOutcome::plain(reference, CommandDisposition::RequestFailed, reason)
+        }
         Admission::Recovered(mut outcome) => {
             outcome.origin = OutcomeOrigin::Recovered;
             *outcome
@@ -999,7 +1020,7 @@ fn recorded_outcome(
             CommandDisposition::ExecutionReferenceExpired,
             "the execution reference is older than its retry validity",
         ),
-    }))
+    })
 }
 
 fn redirect(state: &State, reference: &str) -> CommandOutcome {

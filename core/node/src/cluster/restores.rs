@@ -159,10 +159,9 @@ impl Cluster {
         if let Err(message) = parse_restore(&start.statement) {
             return refusal(RestoreUploadFailure::InvalidStatement, message);
         }
-        match recorded_outcome(&mut state, reference, &execution_content(user, start)) {
-            Ok(Some(outcome)) => return Some(RestoreDisposition::CommandOutcome(outcome)),
-            Ok(None) => {}
-            Err(error) => return refusal(RestoreUploadFailure::InvalidStream, error.0),
+        let content = execution_content(user, start);
+        if let Some(outcome) = recorded_outcome(&mut state, reference, &content) {
+            return Some(RestoreDisposition::CommandOutcome(outcome));
         }
         if start.total_bytes > MAX_ARCHIVE_BYTES {
             let message = format!("an archive has at most {MAX_ARCHIVE_BYTES} bytes");

@@ -136,7 +136,7 @@ pub(super) fn leader_redirect(state: &State) -> LeaderRedirect {
 }
 
 /// Makes a statement's diagnostic spans relative to the whole query.
-fn offset_spans(diagnostics: Vec<Diagnostic>, start: usize) -> Vec<Diagnostic> {
+pub(super) fn offset_spans(diagnostics: Vec<Diagnostic>, start: usize) -> Vec<Diagnostic> {
     let start = u32::try_from(start).unwrap_or(u32::MAX);
     diagnostics
         .into_iter()

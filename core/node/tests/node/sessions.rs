@@ -111,7 +111,7 @@ async fn repeated_reference_recovers_conflicts_or_expires(protocol: ProtocolVers
 async fn bad_references_are_rejected_before_any_effect(protocol: ProtocolVersion) {
     let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
-    for invalid_reference in ["", "a b", "read-1"] {
+    for invalid_reference in ["", "a b"] {
         let request = CommandRequest {
             execution_reference: invalid_reference.to_owned(),
             ..command(None, "CREATE UNPACED DOMAIN d;")
@@ -123,6 +123,31 @@ async fn bad_references_are_rejected_before_any_effect(protocol: ProtocolVersion
             "{invalid_reference}"
         );
         assert_eq!(rejected.field.as_deref(), Some("execution_reference"));
+    }
+    let ahead = "7fffffff-ffff-7000-8000-000000000001";
+    let expired = "00000000-0001-7000-8000-000000000001";
+    for (reference, query, message) in [
+        ("read-1", "CREATE UNPACED DOMAIN d;", "UUIDv7"),
+        (ahead, "CREATE UNPACED DOMAIN d;", "ahead"),
+        (ahead, "BACKUP CLUSTER TO 'a';", "ahead"),
+        ("read-1", "CREATE RELAY;", "parse error"),
+        (ahead, " CREATE RELAY;", "parse error"),
+        (expired, "CREATE RELAY;", "parse error"),
+    ] {
+        let request = CommandRequest {
+            execution_reference: reference.to_owned(),
+            ..command(None, query)
+        };
+        let outcome = session.command(request).await;
+        assert_eq!(outcome.disposition, CommandDisposition::RequestFailed);
+        assert!(outcome.message.contains(message), "{outcome:?}");
+        for span in outcome
+            .diagnostics
+            .iter()
+            .filter_map(|each| each.span.as_ref())
+        {
+            assert_eq!(&query[span.start as usize..span.end as usize], ";");
+        }
     }
     let read = CommandRequest {
         execution_reference: "read-1".to_owned(),
