@@ -42,6 +42,8 @@ pub(super) struct Consumer {
     reads: VecDeque<Instant>,
     /// How many reads may be in flight beside the first. Each prompt delivery adds one.
     read_ahead: usize,
+    /// Orders the session's consumers by when they last sent a read.
+    turn: u64,
     /// The number of deliveries that have arrived.
     arrivals: u64,
     /// How many of the first arrivals are revoked, because their attachment has ended (EC-6).
@@ -344,29 +346,46 @@ impl Endpoints {
         }
     }
 
-    /// Keeps each consumer's reads in flight, up to its credit (EC-2).
+    /// Keeps each consumer's reads in flight, up to its credit (EC-2). Each slot goes to the
+    /// consumer with the fewest reads in flight, and equals take turns.
     pub(super) fn send_reads(&mut self, cx: &mut Context) {
         let mut slots = ReadSlots::new(self.by_id.values());
+        let mut queue = BTreeSet::new();
+        let mut last_turn = 0;
         for (&id, endpoint) in &mut self.by_id {
-            let (Side::Consumer(consumer), AttachState::Attached(attachment)) =
+            if let (Side::Consumer(consumer), AttachState::Attached(_)) =
                 (&mut endpoint.side, endpoint.attach_state)
+            {
+                consumer.started |= !consumer.waiting.is_empty();
+                last_turn = last_turn.max(consumer.turn);
+                if consumer.wants_read(&endpoint.contract) {
+                    queue.insert((consumer.reads.len(), consumer.turn, id));
+                }
+            }
+        }
+        while let Some((_, _, id)) = queue.pop_first() {
+            let Some(Endpoint {
+                side: Side::Consumer(consumer),
+                attach_state: AttachState::Attached(attachment),
+                contract,
+                ..
+            }) = self.by_id.get_mut(&id)
             else {
                 continue;
             };
-            consumer.started |= !consumer.waiting.is_empty();
-            while consumer.wants_read(&endpoint.contract)
+            let may_read = consumer.wants_read(contract)
                 && consumer.due <= cx.now
-                && self.settlements.unconfirmed(id) <= credit(&endpoint.contract)
-                && slots.take(consumer)
-            {
-                let pending = PendingRequest::Read(id, attachment.id);
-                let request = ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
-                    consumer: attachment.id,
-                });
-                if cx.send(attachment.conn, pending, request).is_err() {
-                    break;
-                }
+                && self.settlements.unconfirmed(id) <= credit(contract)
+                && slots.take(consumer);
+            let pending = PendingRequest::Read(id, attachment.id);
+            let request = ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
+                consumer: attachment.id,
+            });
+            if may_read && cx.send(attachment.conn, pending, request).is_ok() {
                 consumer.reads.push_back(cx.now);
+                last_turn = last_turn.saturating_add(1);
+                consumer.turn = last_turn;
+                queue.insert((consumer.reads.len(), consumer.turn, id));
             }
         }
     }

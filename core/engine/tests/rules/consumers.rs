@@ -1,5 +1,7 @@
 //! Consumers, their deliveries and settlements: EC-1 to EC-6, B-15, B-16.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use nervix_engine::{
     Call, CallId, CallResult, ConnId, Decision, EndpointId, EndpointState, ErrorKind, OpenRefusal,
     ReopenReason, Role, Settlement, Stop,
@@ -1053,6 +1055,63 @@ fn idle_consumers_leave_read_ahead_to_others() {
         }
         let busy = open_with_credit(&mut harness, conn, 16);
         assert_eq!(read_backlog(&mut harness, conn, busy, 4).0.len(), expected);
+    }
+}
+
+/// Answers the requests of busy consumers in order, and returns how many batches each received.
+fn share_reads(count: usize, acknowledges: bool) -> Vec<u64> {
+    let (mut harness, conn) = Harness::connected();
+    let mut consumers = BTreeMap::new();
+    for _ in 0..count {
+        let call = harness.open(Role::Consumer, "e");
+        let (open_id, _) = harness.expect_open_emitter(conn);
+        harness.reply(conn, open_id, opened_with_credit(16));
+        consumers.insert(open_id, (harness.endpoint(call), 0));
+    }
+    let mut calls: BTreeMap<_, _> = (consumers.iter())
+        .map(|(open_id, (consumer, _))| (*open_id, harness.call(Call::NextDelivery(*consumer))))
+        .collect();
+    let reader = |message: &ClientMessage| match &message.request {
+        ClientRequest::ReadEmitterBatchRequest(read) => Some(read.consumer),
+        _ => None,
+    };
+    let mut in_flight = VecDeque::new();
+    for _ in 0..4000 {
+        for message in harness.all_sent(conn) {
+            let reads = |id: u64| in_flight.iter().any(|other| reader(other) == Some(id));
+            if reader(&message).is_some_and(reads) {
+                assert!(consumers.keys().copied().all(reads), "a first read waits");
+            }
+            in_flight.push_back(message);
+        }
+        let message = in_flight.pop_front().unwrap();
+        let id = message.request_id;
+        let Some(open_id) = reader(&message) else {
+            harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+            continue;
+        };
+        harness.reply(conn, id, delivery(id, id));
+        let (consumer, received) = consumers.get_mut(&open_id).unwrap();
+        *received += 1;
+        let call = calls.insert(open_id, harness.call(Call::NextDelivery(*consumer)));
+        match harness.result(call.unwrap()) {
+            Ok(CallResult::Delivery(delivery)) if acknowledges => harness.start_ack(&delivery),
+            other => assert!(other.is_ok()),
+        }
+    }
+    consumers.values().map(|(_, received)| *received).collect()
+}
+
+// rule: EC-2, C-6
+#[test]
+fn busy_consumers_share_the_reads_evenly() {
+    for count in [2, 3, 4, 5, 8, 13, 16, 20, 27, 32] {
+        for acknowledges in [false, true] {
+            let received = share_reads(count, acknowledges);
+            let least = received.iter().min().unwrap();
+            let most = received.iter().max().unwrap();
+            assert!(4 * most <= 5 * least, "{acknowledges}: {received:?}");
+        }
     }
 }
 
