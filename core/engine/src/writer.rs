@@ -40,7 +40,8 @@ pub struct WriterOptions {
     pub batch_rows: usize,
     /// The bytes of a full batch, once encoded. A larger row is sent alone.
     pub batch_bytes: usize,
-    /// How many batches can be unsent, and how many failures untaken, before a write waits.
+    /// How many batches can be unsent or untaken failures before a write waits. Only a handler's
+    /// rows can exceed it.
     pub buffer_batches: usize,
     /// Keep at most one batch in flight.
     pub ordered: bool,
@@ -118,7 +119,10 @@ impl Writer {
     /// Adds a row to `batch` if nothing else follows from it: the batch is open and stays so.
     pub(crate) fn append(&mut self, batch: u64, row: &[u8], size: usize) -> bool {
         let max_rows = self.options.batch_rows.saturating_sub(1);
-        batch == self.last_batch && self.closing.is_none() && self.push(row, size, max_rows)
+        batch == self.last_batch
+            && self.closing.is_none()
+            && self.unsent.len() <= self.options.buffer_batches
+            && self.push(row, size, max_rows)
     }
 
     /// Adds a row to the open batch, if it fits.
@@ -174,9 +178,13 @@ impl Writer {
                 return Err(writer_closed());
             }
         }
+        let backlog = self.unsent.len() + ledger.untaken(self.id.group);
+        // Other rows must not fill the batch that a handler has started beyond the limit.
+        if backlog > self.options.buffer_batches && cause.is_none() {
+            return Ok(None);
+        }
         if !self.push(&row.data, row.size, self.options.batch_rows) {
             self.open_until = None;
-            let backlog = self.unsent.len().max(ledger.untaken(self.id.group));
             if backlog >= self.options.buffer_batches && cause.is_none() {
                 return Ok(None);
             }

@@ -756,3 +756,40 @@ fn handlers_write_overtakes_those_that_wait() {
     setup.sends("d");
     assert!(setup.harness.is_waiting(waiting));
 }
+
+#[test]
+fn only_a_handlers_rows_exceed_the_buffer() {
+    let mut setup = Setup::new(options());
+    let requests = [(); 2].map(|()| {
+        for row in ["a", "b", "c"] {
+            setup.write(row);
+        }
+        setup.sends("abc")
+    });
+    setup.set_admission(ProducerAdmission::Suspended);
+    for row in ["d", "e", "f", "g", "h", "i"] {
+        setup.write(row);
+    }
+    let waiting = setup.start_write("x");
+    let batches = requests.map(|request| {
+        let call = setup.fail_and_rewrite(request, "r");
+        setup.receipt(call).tag()
+    });
+    assert_eq!(batches, [5, 5]);
+    assert!(setup.harness.is_waiting(waiting));
+    assert!(!setup.enter(|engine, _, id| engine.append_row(id, 5, b"y", 1)));
+    setup.set_admission(ProducerAdmission::Open);
+    assert_eq!(setup.receipt(waiting).tag(), 5);
+}
+
+#[test]
+fn untaken_failures_and_unsent_batches_share_the_buffer() {
+    let mut setup = Setup::single_rows();
+    setup.fail("a");
+    setup.set_admission(ProducerAdmission::Suspended);
+    setup.write("b");
+    let waiting = setup.start_write("c");
+    assert!(setup.harness.is_waiting(waiting));
+    setup.settle(true);
+    setup.receipt(waiting);
+}
