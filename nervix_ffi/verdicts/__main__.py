@@ -13,6 +13,7 @@ _MAX_LISTED = 20
 _TITLES = {
     "undetermined": "may have been accepted: check, then call journal.resolve",
     "unfinished": "not compensated: compensate manually, then call journal.mark_compensated",
+    "unhandled": "rejected, and no handler has run: pass its kind to journal.add_compensation",
     "compensating": "being compensated, or cut short if the process has exited",
     "waiting": "queued",
     "sent": "in flight",

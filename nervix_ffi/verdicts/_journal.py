@@ -18,7 +18,15 @@ from nervix_ffi._util import call_handler, check_callback, printable_text
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.errors import ClosedError, DeadlineError, InvalidArgumentError, UnsupportedError
 from nervix_ffi.verdicts._sender import IN_FLIGHT, Sender, is_usable, logger, name_destination
-from nervix_ffi.verdicts._store import POLL_S, UNFINISHED, Countdown, JournalFile, Record
+from nervix_ffi.verdicts._store import (
+    AWAITS_HANDLER,
+    POLL_S,
+    UNCOMPENSATED,
+    UNFINISHED,
+    Countdown,
+    JournalFile,
+    Record,
+)
 
 #: The clock skew allowed between a client and whatever enforces deadlines.
 _SKEW_NS = 120 * 10**9
@@ -32,7 +40,12 @@ _MAX_NS = 2**63 - 1
 #: How long to wait for the health URL, and for writes in flight after an exception.
 _BRIEF_S = 2.0
 
-_UNCOMPENSATED = "state = 'rejected' AND compensation IS NULL"
+#: Why a producer in each state takes no batches, unless it is being restored.
+_HINDRANCES: dict[int, str] = {
+    EndpointState.ACTIVE: "it is suspended",
+    EndpointState.REOPEN_REQUIRED: "its domain was stopped, or the ingestor changed",
+    EndpointState.CLOSED: "the producer is closed; pass a new one to journal.resume",
+}
 
 
 class _Verdict(Error):
@@ -137,10 +150,13 @@ class Write:
         if record.state == "undetermined" or (target and is_usable(target, record.destination)):
             return record.reason or "it is queued"
         if isinstance(target, Producer):
-            return (
-                f"{record.destination} takes no batches now: it is {target.state}, "
-                f"and the session is {self._journal._session_state()}"
-            )
+            reason = _HINDRANCES.get(target.state)
+            if reason is None:
+                reason = "the producer is being restored"
+                # The other states may be guesses, if the journal knows only producers.
+                if self._journal._session_state() == "unreachable":
+                    reason += ", and the server is unreachable"
+            return f"{record.destination} takes no batches now: {reason}"
         return f"{record.destination} is not open: open it, and pass it to journal.resume"
 
 
@@ -211,7 +227,8 @@ class WriteJournal:
     def close(self, *, timeout: float | None = None) -> None:
         """Wait for writes in flight and running handlers, then close the file.
 
-        Unsent writes stay in the file for the next run. Closing again does nothing.
+        Unsent writes stay in the file for the next run. So do rejected writes whose ``kind`` has no
+        handler, which are logged. Closing again does nothing.
 
         Args:
             timeout: Seconds to wait. The outcomes of batches still in flight then are lost.
@@ -231,7 +248,18 @@ class WriteJournal:
         self._file.closing = True
         self._join(self._sending, countdown)
         self._release(self._file.process)
+        unhandled = self._file.select(
+            "kind, count(*), batch_id, min(number)", f"{AWAITS_HANDLER} GROUP BY kind"
+        )
         self._file.close()
+        for kind, count, oldest, _ in unhandled:
+            if kind not in self._handlers:
+                logger.warning(
+                    "the journal %s has %d rejected writes of kind %r, starting with %s, and no "
+                    "handler for it; call journal.add_compensation, or compensate manually and "
+                    "call journal.mark_compensated",
+                    *(self.path, count, kind, oldest),
+                )
 
     def _join(self, thread: threading.Thread, countdown: Countdown) -> None:
         self._file.wake()
@@ -270,13 +298,15 @@ class WriteJournal:
             The recorded write.
 
         Raises:
-            TypeError: ``producer`` is not a blocking producer.
+            TypeError: ``producer`` is not a blocking producer, or ``kind`` or ``note`` is not a
+                string.
             InvalidArgumentError: The rows do not match the schema or exceed the batch limits.
             ClosedError: The producer or the journal is closed.
             ReopenRequiredError: The producer has ended and does not reopen by itself.
             JournalError: The batch could not be recorded, and was not sent.
         """
         _check_target(producer, Producer)
+        _check_strings(kind=kind, note=note)
         countdown = Countdown(timeout)
         batch = producer.batch(rows, cast=cast)
         grant = producer.grant
@@ -293,7 +323,7 @@ class WriteJournal:
         with suppress(DeadlineError):  # With reopen=True, the batch waits in the journal.
             producer.ensure_open(timeout=0)
         ends = None if expires_at is None else _to_nanoseconds(expires_at)
-        columns = {"kind": kind, "note": note, "data": data, "idempotent": idempotent}
+        columns = {"kind": kind, "note": note, "data": data, "idempotent": bool(idempotent)}
         return self._add(uuid.uuid4().hex, producer, countdown, expires_at=ends, **columns)
 
     def execute(
@@ -323,12 +353,14 @@ class WriteJournal:
             The recorded write.
 
         Raises:
-            TypeError: ``session`` is not a blocking session.
+            TypeError: ``session`` is not a blocking session, or ``kind`` or ``note`` is not a
+                string.
             InvalidArgumentError: There is not exactly one statement, or it concerns the session,
                 a transaction or a local file.
             JournalError: The command could not be recorded, and was not sent.
         """
         _check_target(session, Session)
+        _check_strings(kind=kind, note=note)
         countdown = Countdown(timeout)
         execution = session.prepare(statement, params)
         statements = Statement.split(execution.query)
@@ -432,14 +464,16 @@ class WriteJournal:
             handler: Called in the handlers' thread, with one write at a time.
 
         Raises:
-            TypeError: ``handler`` is not a blocking function.
+            TypeError: ``kind`` is not a string, or ``handler`` is not a blocking function.
         """
+        _check_strings(kind=kind)
         check_callback(handler, "handler")
         self._handlers[kind] = handler
         self._file.wake()
 
     def find(self, batch_id: str) -> Write:
         """Return the write with this ID, from this run or an earlier one."""
+        _check_strings(batch_id=batch_id)
         return Write(self, batch_id)
 
     def pending(self) -> list[Write]:
@@ -461,6 +495,7 @@ class WriteJournal:
         Raises:
             InvalidArgumentError: The write is in flight or already has a verdict.
         """
+        _check_strings(reason=reason)
         if not self._file.change(
             "state = :state, code = 'settled', reason = :reason",
             "batch_id = :id AND state IN ('waiting', 'undetermined')",
@@ -478,10 +513,13 @@ class WriteJournal:
         return self._writes(UNFINISHED)
 
     def mark_compensated(self, write: Write) -> None:
-        """Remove ``write`` from ``unfinished`` after compensating it manually."""
+        """Record that a rejected write was compensated manually.
+
+        It leaves ``unfinished``. If no handler has run for it, none will.
+        """
         self._file.change(
             "compensation = 'done'",
-            "batch_id = :id AND compensation = 'unfinished'",
+            f"batch_id = :id AND ({UNFINISHED} OR {UNCOMPENSATED})",
             id=write.batch_id,
         )
 
@@ -544,8 +582,8 @@ class WriteJournal:
                     self._call(listener, batch_id)
                 self._file.change("reported = 1", "batch_id = :id", id=batch_id)
         for kind, handler in self._handlers.copy().items():
-            for batch_id in self._file.ids(f"{_UNCOMPENSATED} AND kind = :kind", kind=kind):
-                if self._file.claim("compensation = :process", _UNCOMPENSATED, batch_id):
+            for batch_id in self._file.ids(f"{UNCOMPENSATED} AND kind = :kind", kind=kind):
+                if self._file.claim("compensation = :process", UNCOMPENSATED, batch_id):
                     end = "done" if self._call(handler, batch_id) else "unfinished"
                     self._file.change("compensation = :end", "batch_id = :id", end=end, id=batch_id)
 
@@ -593,16 +631,26 @@ class WriteJournal:
 
 def _check_target(target: object, *classes: type) -> None:
     if not isinstance(target, classes):
-        raise TypeError(
-            f"expected a blocking {' or '.join(cls.__name__ for cls in classes)}, got "
-            f"{type(target).__module__}.{type(target).__name__}; from asyncio, use "
-            "nervix_ffi.connect and call the journal through asyncio.to_thread"
-        )
+        names = [cls.__name__ for cls in classes]
+        given = type(target)
+        if given.__name__ in names and given.__module__.startswith("nervix_ffi.aio"):
+            raise TypeError(
+                f"expected a blocking {given.__name__}; from asyncio, use nervix_ffi.connect and "
+                "call the journal through asyncio.to_thread"
+            )
+        raise TypeError(f"expected a blocking {' or '.join(names)}, not {given.__name__}")
     if not library().bundled:
         raise UnsupportedError(
             f"the write journal needs the bundled library, because {library().path} does not "
             "reconnect in the background; unset NERVIX_CLIENT_LIBRARY"
         )
+
+
+def _check_strings(**arguments: object) -> None:
+    """Refuse what SQLite would, because its error would read as a fault of the file."""
+    for name, value in arguments.items():
+        if not isinstance(value, str):
+            raise TypeError(f"{name} must be a string, not {type(value).__name__}; use str()")
 
 
 def _to_nanoseconds(timestamp: Timestamp | datetime) -> int:

@@ -65,6 +65,9 @@ PRAGMA user_version = {_VERSION}
 """
 
 UNFINISHED = "state = 'rejected' AND compensation = 'unfinished'"
+UNCOMPENSATED = "state = 'rejected' AND compensation IS NULL"
+#: A write without a kind does not ask for compensation.
+AWAITS_HANDLER = f"{UNCOMPENSATED} AND kind != ''"
 
 T = TypeVar("T")
 
@@ -125,7 +128,7 @@ def read_summary(path: str, limit: int) -> tuple[dict[str, int], dict[str, list[
 
     Returns:
         The number of writes in each state, and the oldest ``limit`` writes that are undetermined,
-        unfinished, compensating, waiting and sent.
+        unfinished, unhandled, compensating, waiting and sent.
     """
     file = Path(os.path.realpath(path))
     # With mode=ro alone, SQLite would create a log for a closed journal, and leave it behind.
@@ -133,6 +136,7 @@ def read_summary(path: str, limit: int) -> tuple[dict[str, int], dict[str, list[
     unresolved = {
         "undetermined": "state = 'undetermined'",
         "unfinished": UNFINISHED,
+        "unhandled": AWAITS_HANDLER,
         "compensating": "state = 'rejected' AND compensation NOT IN ('done', 'unfinished')",
         "waiting": "state = 'waiting'",
         "sent": "state = 'sent'",

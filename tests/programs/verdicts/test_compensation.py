@@ -15,6 +15,7 @@ from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined, _journal
 from tests.programs.verdicts.helpers import rejection
 from tests.support import TIMEOUT_S, eventually
 from tests.support.endpoints import override_reply, rows
+from tests.support.programs import run_python
 
 
 def test_compensates_once(node: LoopbackNode, quick: nervix_ffi.Producer, path: Path) -> None:
@@ -30,6 +31,33 @@ def test_compensates_once(node: LoopbackNode, quick: nervix_ffi.Producer, path: 
             for write in writes:
                 rejection(write)
     assert undone.empty()
+
+
+@pytest.mark.parametrize("remedy", ["handler", "manual"])
+def test_kind_without_a_handler_is_reported(
+    session: nervix_ffi.Session, path: Path, caplog: pytest.LogCaptureFixture, remedy: str
+) -> None:
+    def reported() -> tuple[list[str], list[str]]:
+        listing = run_python("-m", "nervix_ffi.verdicts", str(path)).stdout
+        log = caplog.text
+        caplog.clear()
+        return [k for k in ids if ids[k] in log], [k for k in ids if ids[k] in listing]
+
+    with WriteJournal(path) as journal:
+        ids = {
+            kind: journal.execute(session, "DROP RELAY missing;", kind=kind).batch_id
+            for kind in ("", "hold", "holds")
+        }
+        journal.add_compensation("hold", lambda _: None)
+    assert reported() == (["holds"], ["holds"])
+    WriteJournal(path).close()
+    assert reported() == (["holds"], ["holds"])
+    with WriteJournal(path) as journal:
+        if remedy == "handler":
+            journal.add_compensation("holds", lambda _: None)
+        else:
+            journal.mark_compensated(journal.find(ids["holds"]))
+    assert reported() == ([], [])
 
 
 def test_listener_is_called_once_across_restarts(

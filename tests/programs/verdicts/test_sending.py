@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
@@ -183,11 +184,29 @@ def test_asyncio_objects_and_callbacks_are_refused(node: LoopbackNode, journal: 
                 (journal.on_rejected, check),
                 (journal.add_compensation, "hold", partial(check)),
             ):
-                with pytest.raises(TypeError):
+                with pytest.raises(TypeError) as caught:
                     method(*arguments)
+                assert ("to_thread" in str(caught.value)) != callable(arguments[-1])
 
     asyncio.run(check())
     assert journal._file.records("TRUE") == []
+
+
+def test_wrong_arguments_are_named(session: Any, quick: Any, journal: Any) -> None:
+    write = journal.submit(quick, rows(1))
+    for message, call in (
+        ("Producer, not Writer$", partial(journal.submit, quick.writer(), rows(1))),
+        ("Session, not Producer$", partial(journal.execute, quick, "STOP;")),
+        ("note must be a string", partial(journal.submit, quick, rows(1), note=uuid4())),
+        ("kind must be a string", partial(journal.submit, quick, rows(1), kind=None)),
+        ("note must be a string", partial(journal.execute, session, "STOP;", note=uuid4())),
+        ("kind must be a string", partial(journal.add_compensation, uuid4(), print)),
+        ("batch_id must be a string", partial(journal.find, uuid4())),
+        ("reason must be a string", partial(journal.resolve, write, accepted=True, reason=None)),
+    ):
+        with pytest.raises(TypeError, match=message):
+            call()
+    assert journal._file.ids("TRUE") == [write.batch_id]
 
 
 def test_handler_returning_a_coroutine_is_unfinished(

@@ -548,3 +548,17 @@ def test_pending_reason_of_each_state(
     eventually(lambda: journal.undetermined() and gated.state is not EndpointState.ACTIVE)
     assert sent.pending_reason == sent.record.reason
     assert "takes no batches" in str(queued.pending_reason)
+
+
+def test_pending_reason_of_a_connected_producer(
+    node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    quick = producer(session, reopen=True)
+    suspend(node, quick)
+    write = journal.submit(quick, rows(1))
+    assert str(write.pending_reason).endswith("it is suspended")
+    node.control("execute", domain=DOMAIN, statement="STOP;")
+    eventually(lambda: "domain was stopped" in str(write.pending_reason))
+    assert "connecting" not in str(write.pending_reason)
+    quick.close()
+    assert "producer is closed" in str(write.pending_reason)
