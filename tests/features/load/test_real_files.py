@@ -20,6 +20,8 @@ from tests.features.load.support import read
 
 def package_files(package: str, pattern: str) -> list[Path]:
     spec: Any = find_spec(package)
+    if spec is None:  # Fail the tests that open it, not the collection of the whole folder.
+        return [Path(f"install {package}, which is in the integration extra")]
     files = sorted(Path(spec.origin).parent.rglob(pattern))
     assert files
     return files
