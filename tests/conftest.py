@@ -148,9 +148,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Choose the APIs for the tests that use ``each_api``."""
     marks = metafunc.definition.iter_markers("usefixtures")
     if any("each_api" in mark.args for mark in marks):
-        blocking_only = metafunc.definition.get_closest_marker("blocking_only")
-        apis = ["blocking"] if blocking_only else ["blocking", "asyncio"]
-        metafunc.parametrize("each_api", apis, indirect=True)
+        apis = ["blocking", "asyncio"]
+        only = [api for api in apis if metafunc.definition.get_closest_marker(f"{api}_only")]
+        metafunc.parametrize("each_api", only or apis, indirect=True)
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 from collections.abc import AsyncIterable, Awaitable, Callable, Sized
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -12,7 +13,7 @@ from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._load.batches import Batches, Splitter
 from nervix_ffi._load.tables import read_table
-from nervix_ffi._native.deadline import Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi.aio._wait import pause
 
@@ -27,9 +28,16 @@ class BatchReader:
 
     A blocking source is read in one worker thread. An async iterable is read by one task, and
     whatever it has yielded is converted in that thread, so a slow source's rows are not held back.
+
+    Both run while the load waits for something else, so all three share a token. It is triggered
+    by the caller's token, by an exit from the source, and at the end of the ``with`` block.
     """
 
-    def __init__(self, source: object, splitter: Splitter) -> None:
+    def __init__(self, source: object, splitter: Splitter, deadline: Deadline) -> None:
+        self._callers_token = deadline.cancel or CancelToken()
+        self._token = CancelToken()
+        #: The deadline for the load's waits.
+        self.deadline = splitter.deadline = Deadline(deadline.remaining(), self._token)
         self._splitter = splitter
         self._thread = ThreadPoolExecutor(1, "nervix-load")
         self._context = contextvars.copy_context()
@@ -47,18 +55,31 @@ class BatchReader:
         else:
             self._batches = splitter.split(source)
 
-    async def read(self, deadline: Deadline) -> tuple[int, Batch] | None:
+    def __enter__(self) -> None:
+        self._callers_token._waiters.add(self)
+        if self._callers_token.triggered:
+            self.wake()
+
+    def __exit__(self, *_: object) -> None:
+        self._token.trigger()
+        self._callers_token._waiters.discard(self)
+        self._raise_exit()
+
+    def wake(self) -> None:
+        """Pass on the caller's token, from any thread."""
+        self._token.trigger()
+
+    async def read(self) -> tuple[int, Batch] | None:
         """Return the next batch and the number of its first row, or None at the end."""
-        deadline.check("the load did not finish")
+        self._splitter.check_deadline()
         reading = self._reading = asyncio.create_task(self._catch_exit(self._read))
         waiters = Waiters()
         reading.add_done_callback(lambda _: waiters.wake())
-        await pause(None, deadline, until=reading.done, waiters=waiters)
+        await pause(None, self.deadline, until=reading.done, waiters=waiters)
+        self._raise_exit()
         if not reading.done():
-            deadline.check("the load did not finish")
+            self._splitter.check_deadline()
         item: tuple[int, Batch] | None = reading.result()
-        if item is None and self._exit is not None:
-            raise self._exit
         return item
 
     async def close(self) -> None:
@@ -75,17 +96,25 @@ class BatchReader:
                     task.exception()  # The load is already raising.
             self._thread.shutdown(wait=False)
             self._batches = iter(())
-            self.position += sum(
+            self.position = max(self.position, self._splitter.taken) + sum(
                 len(item) if is_arrow(item) and isinstance(item, Sized) else 1
                 for item in self._items
             )
+            self._raise_exit()
+
+    def _raise_exit(self) -> None:
+        """Raise the source's KeyboardInterrupt or SystemExit once, in place of any other error."""
+        error, self._exit = self._exit, None
+        if error is not None:
+            raise error from None
 
     async def _catch_exit(self, function: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
-        """Keep an exit for ``read`` to raise. From a helper task it would bypass the load."""
+        """Keep an exit for the load to raise. From a helper task it would bypass the load."""
         try:
             return await function(*arguments)
         except (KeyboardInterrupt, SystemExit) as error:
             self._exit = error
+            self._token.trigger()
             return None
 
     async def _read(self) -> tuple[int, Batch] | None:
@@ -115,17 +144,25 @@ class BatchReader:
 
     def _split_items(self, items: list[Any]) -> Batches:
         table = items.pop() if is_arrow(items[-1]) else None
+        self.position += len(items) + (len(table) if isinstance(table, Sized) else 0)
         if table is not None and not isinstance(table, Sized):
             # An interrupted load accounts for all its rows, so it needs a length.
-            batches = list(read_table(table, self.position + len(items)))
+            batches = []
+            self._splitter.check_deadline()
+            for batch in read_table(table, self.position):
+                batches.append(batch)
+                self.position += len(batch)
+                self._splitter.check_deadline()
             table = import_pyarrow().Table.from_batches(batches) if batches else None
-        self.position += len(items) + (0 if table is None else len(table))
         yield from self._splitter.split_rows(items)
         if table is not None:
             yield from self._splitter.split(table)
 
     async def _fill(self, source: AsyncIterable[object]) -> None:
+        token = self._token
+        is_timed = self.deadline.expires_at < math.inf
         try:
+            self._splitter.check_deadline()
             async for item in source:
                 row = self._splitter.packer.pack(item)
                 is_table = row is None
@@ -136,5 +173,7 @@ class BatchReader:
                 if is_table or len(self._items) >= MAX_BUFFERED_ROWS:
                     self._emptied.clear()
                     await self._emptied.wait()
+                if token.triggered or (is_timed and self.deadline.remaining() == 0):
+                    self._splitter.check_deadline()
         finally:
             self._filled.set()

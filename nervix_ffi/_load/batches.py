@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence, Sized
@@ -13,13 +14,14 @@ from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.convert import CoreOptions, convert_arrow, convert_text, relocate
 from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.packer import RowCopy, RowPacker
-from nervix_ffi._data.pandas import unwrap_frame
+from nervix_ffi._data.pandas import is_frame, unwrap_frame
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options
 from nervix_ffi._load.paths import InputFile, find_files, is_file, is_pipe
 from nervix_ffi._load.result import LoadRecord
 from nervix_ffi._load.tables import is_cursor, is_table, read_cursor, read_table, read_table_file
 from nervix_ffi._load.text import TextReader
+from nervix_ffi._native.deadline import NO_DEADLINE
 from nervix_ffi._native.marshal import BudgetError
 from nervix_ffi._results.submission import Grant
 from nervix_ffi.errors import DataError
@@ -30,6 +32,8 @@ BATCH_ROWS = 16_384
 BUDGET_BATCHES = 8
 #: A dry run ends at this many errors.
 MAX_ERRORS = 20
+#: The rows that are requested from a cursor at a time.
+FETCH_ROWS = 1000
 
 Batches = Iterator[tuple[int, Batch]]
 
@@ -80,7 +84,7 @@ class Splitter:
 
     If the source raises, the rows taken so far are yielded first. So are the rows before a bad one,
     unless it is in the very first batch. With ``errors``, from ``collect_errors``, bad rows are
-    recorded and passed over.
+    recorded and passed over. The deadline, KeyboardInterrupt and SystemExit end it at once.
     """
 
     def __init__(
@@ -102,22 +106,35 @@ class Splitter:
         self._skip = deque(record.skip)
         #: The number of the next row.
         self.position = 0
+        #: The number that follows the last row taken from an iterator, a cursor or a reader.
+        self.taken = 0
+        #: It is checked before each item is taken from the source.
+        self.deadline = NO_DEADLINE
         #: A row that is known to be bad. The next batch ends before it.
         self._bad_row = 0
         self._max_bytes = grant.max_batch_bytes
         self._max_rows = self._batch_rows = min(BATCH_ROWS, grant.max_batch_rows)
         self._too_large = f"the row exceeds the batch limit of {self._max_bytes} bytes"
 
+    def check_deadline(self) -> None:
+        self.deadline.check("the load did not finish")
+
     def split(self, source: Any, *, is_whole_source: bool = True) -> Batches:
+        self.check_deadline()
+        keeps_rows = isinstance(source, (list, tuple)) or is_frame(source)
         source = unwrap_frame(source)
         if is_file(source):
             yield from self._split_files([source], is_whole_source)
         elif is_table(source):
             check_applicable(self._options, None)
             for table in read_table(source, self.position):
+                if is_single_pass(source):
+                    self.taken = self.position + len(table)
                 yield from self._split_part(table, self._core_options)
+                self.check_deadline()
         elif is_cursor(source):
-            yield from self._split_items(read_cursor(source))
+            rows = read_cursor(source, partial(self._fetch, source))
+            yield from self._split_items(rows, counts_taken=False)
         elif (
             isinstance(source, bytes)
             or as_dict(source) is not None
@@ -130,27 +147,47 @@ class Splitter:
             paths = sorted(source, key=str) if isinstance(source, set) else source
             yield from self._split_files(paths, is_whole_source)
         else:
-            yield from self._split_items(iter(source))
+            yield from self._split_items(iter(source), counts_taken=not keeps_rows)
 
-    def _split_items(self, items: Iterator[Any]) -> Batches:
+    def _fetch(self, cursor: Any) -> Any:
+        rows = cursor.fetchmany(FETCH_ROWS)
+        self.taken += len(rows or ())
+        return rows
+
+    def _split_items(self, items: Iterator[Any], *, counts_taken: bool) -> Batches:
         """Split an iterator in which runs of rows may alternate with tables and files."""
+        # Per row, these are much cheaper than ``check_deadline``.
+        cancel = self.deadline.cancel
+        is_timed = self.deadline.expires_at < math.inf
         exhausted = False
         while not exhausted:
+            self.check_deadline()
+            self.taken = max(self.taken, self.position)
             rows: list[RowCopy] = []
             others = []
             failure = None
             try:
                 for item in items:
+                    if counts_taken:
+                        self.taken += 1
                     if (row := self.packer.pack(item)) is None:
                         others.append(item)
+                        if counts_taken:
+                            size = count_rows(item, self._options) if is_table(item) else None
+                            self.taken += (size or 0) - 1
                         break
                     rows.append(row)
-                    if len(rows) >= self._batch_rows:
+                    if (
+                        len(rows) >= self._batch_rows
+                        or (cancel is not None and cancel.triggered)
+                        or (is_timed and self.deadline.remaining() == 0)
+                    ):
                         break
                 else:
                     exhausted = True
-            except BaseException as error:
+            except Exception as error:
                 failure = error  # Raised after the rows, which the iterator cannot repeat.
+            self.check_deadline()
             yield from self.split_rows(rows)
             if failure is not None:
                 raise failure
@@ -179,6 +216,7 @@ class Splitter:
             if is_pipe(source) or source == "-":
                 self._seen.add_iterator(sys.stdin if source == "-" else source)
         for file in files:
+            self.check_deadline()
             if file.format in TEXT_FORMATS:
                 yield from self._split_text(file)
                 continue
@@ -186,12 +224,14 @@ class Splitter:
             origin = self.position
             for table in read_table_file(file):
                 yield from self._split_part(table, options, file.name, origin)
+                self.check_deadline()
 
     def _split_text(self, file: InputFile) -> Batches:
         with file.open() as stream:
             reader = TextReader(file, stream, self._options, self._core_options)
             convert = partial(convert_text, self._schema)
             while not reader.done:
+                self.check_deadline()
                 limit, skipped = self._next_run()
                 try:
                     pointer, report = reader.parse(convert, max_rows=limit, skip=skipped)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -50,19 +51,36 @@ def load(
         batches: InFlight[range] = InFlight(producer)
         warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
         splitter = Splitter(producer.schema, producer.grant, options, cast, record)
-        reader = BatchReader(source, splitter)
+        reader = BatchReader(source, splitter, deadline)
     except BaseException as error:
         # Without the earlier outcomes, a retry from this error would send their rows again.
         attach_result(error, unstarted_result(skip, resume))
         raise
+    token = reader.deadline.cancel
     has_new_failures = False
+    reported: float = record.done
+
+    def report() -> None:
+        nonlocal reported
+        if progress is not None:
+            reported = math.inf  # If it raises, it is not called again.
+            call_back(progress, record.done, total)
+            reported = record.done
+
+    def report_rest() -> None:
+        """Let a checkpoint cover the rows that were completed while the load was ending."""
+        try:
+            if record.done > reported:
+                report()
+        except Exception:
+            logger.exception("%r: progress raised after the load was interrupted", producer)
 
     def collect(*, wait: bool) -> None:
         nonlocal warn_at, has_new_failures
-        finished = [batches._next(deadline)] if wait else batches.poll()
+        finished = [batches._next(reader.deadline)] if wait else batches.poll()
         record.resolve(finished)
-        if finished and progress is not None:
-            call_back(progress, record.done, total)
+        if finished:
+            report()
         has_new_failures |= not all(outcome.completed for _, outcome in finished)
         if has_new_failures and time.monotonic() >= warn_at:
             warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
@@ -70,23 +88,24 @@ def load(
             logger.warning("%r: the load continues after failures: %s", producer, batches.counts)
 
     try:
-        if is_single_pass(source):
-            record.source.add_iterator(source)
-        total = _progress_total(progress, source, options)
-        while (item := reader.read(deadline)) is not None:
-            first, batch = item
-            rows = range(first, first + len(batch))
-            before = len(batches)
-            try:
-                record.add(rows)
-                batches.submit(batch, rows, timeout=deadline.remaining(), cancel=cancel)
-            except BaseException:
-                if len(batches) == before:
-                    record.remove(rows)
-                raise
-            collect(wait=ordered)
-        while batches:
-            collect(wait=True)
+        with reader:
+            if is_single_pass(source):
+                record.source.add_iterator(source)
+            total = _progress_total(progress, source, options)
+            while (item := reader.read()) is not None:
+                first, batch = item
+                rows = range(first, first + len(batch))
+                before = len(batches)
+                try:
+                    record.add(rows)
+                    batches.submit(batch, rows, timeout=deadline.remaining(), cancel=token)
+                except BaseException:
+                    if len(batches) == before:
+                        record.remove(rows)
+                    raise
+                collect(wait=ordered)
+            while batches:
+                collect(wait=True)
         batches.close()
         record.check_end(splitter.position)
         result = record.result(reader.position)
@@ -95,7 +114,7 @@ def load(
         failure = batch_error(least_certain(failures), count=len(failures))
         failure.load_result = result
     except BaseException as error:
-        _interrupt_load(producer, error, record, batches, reader, deadline)
+        _interrupt_load(producer, error, record, batches, reader, deadline, report_rest)
         raise
     raise failure
 
@@ -117,12 +136,13 @@ def validate(
     total = _progress_total(progress, source, options)
     with collect_errors() as errors:
         splitter = Splitter(producer.schema, producer.grant, options, cast, record, errors)
-        reader = BatchReader(source, splitter)
+        reader = BatchReader(source, splitter, deadline)
         try:
-            while (item := reader.read(deadline)) is not None:
-                rows += len(item[1])
-                if progress is not None:
-                    call_back(progress, skip + rows, total)
+            with reader:
+                while (item := reader.read()) is not None:
+                    rows += len(item[1])
+                    if progress is not None:
+                        call_back(progress, skip + rows, total)
         finally:
             reader.close()
     record.check_end(splitter.position)
@@ -136,6 +156,7 @@ def _interrupt_load(
     batches: InFlight[range],
     reader: BatchReader,
     deadline: Deadline,
+    report_rest: Callable[[], None],
 ) -> None:
     """Stop reading, wait briefly for the batches in flight, and give the error the result."""
     seconds = shutdown.EXIT_FLUSH_TIMEOUT_S
@@ -145,12 +166,17 @@ def _interrupt_load(
     cancel = None if deadline.expired else deadline.cancel
     raised = [error]
     try:
-        reader.close()
-        with suppress(Error):
-            record.resolve(batches.close(seconds, cancel=cancel))
+        try:
+            reader.close()
+            with suppress(Error):
+                record.resolve(batches.close(seconds, cancel=cancel))
+        except BaseException:
+            record.resolve(batches.close(0))
+            raise
+        finally:
+            report_rest()
     except BaseException as interruption:
         raised.append(interruption)
-        record.resolve(batches.close(0))
         raise
     finally:
         result = record.result(reader.position, interrupted=True)

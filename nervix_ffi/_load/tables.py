@@ -8,7 +8,7 @@ import shutil
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +22,6 @@ from nervix_ffi.errors import DataError, InvalidArgumentError
 if TYPE_CHECKING:
     from pyarrow import RecordBatch
 
-FETCH_ROWS = 1000
 _IPC_FILE_MAGIC = b"ARROW1"
 _IPC_STREAM_MARKER = b"\xff"
 
@@ -160,9 +159,9 @@ def is_cursor(source: object) -> bool:
     return callable(getattr(source, "fetchmany", None)) and hasattr(source, "description")
 
 
-def read_cursor(cursor: Any) -> Iterator[object]:
-    """Yield the remaining rows, with the names from the cursor's description."""
-    rows = cursor.fetchmany(FETCH_ROWS)  # A server-side cursor has no description until then.
+def read_cursor(cursor: Any, fetch: Callable[[], Any]) -> Iterator[object]:
+    """Yield the rows of each ``fetch``, with the names from the cursor's description."""
+    rows = fetch()  # A server-side cursor has no description until then.
     if cursor.description is None:
         raise InvalidArgumentError("the cursor has no result; execute a query first")
     names = [column[0] for column in cursor.description]
@@ -173,4 +172,4 @@ def read_cursor(cursor: Any) -> Iterator[object]:
         for row in rows:
             is_named = not isinstance(row, (tuple, list)) and as_dict(row) is not None
             yield row if is_named else dict(zip(names, row, strict=True))
-        rows = cursor.fetchmany(FETCH_ROWS)
+        rows = fetch()
