@@ -34,6 +34,9 @@ _Function = Callable[..., "CData"]
 #: The official library refuses a longer deadline.
 MAX_DEADLINE_S = 86_400
 
+#: The time for one attempt. The library checks the deadline before returning a ready result.
+ATTEMPT_S = 0.01
+
 #: A read that loses its server sooner than this was refused, rather than out of retries.
 MIN_OUTAGE_S = 1.0
 
@@ -220,6 +223,7 @@ def wait(
     """Make a call, in place of ``nervix_ffi._native.wait.wait``."""
     call = _BlockingCall()
     try:
+        deadline.start(ATTEMPT_S)
         call.token = new_token(deadline)
         call.start(handle, function, deadline, arguments)
         call.run()

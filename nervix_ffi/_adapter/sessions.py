@@ -12,6 +12,7 @@ from functools import partial
 from weakref import WeakKeyDictionary
 
 from nervix_ffi._adapter.calls import (
+    ATTEMPT_S,
     Sleeper,
     keep_unread,
     new_token,
@@ -23,7 +24,7 @@ from nervix_ffi._adapter.calls import (
 from nervix_ffi._adapter.clock_events import ClockEvents
 from nervix_ffi._adapter.executions import Command, Execution, Transaction
 from nervix_ffi._adapter.routing import REPLACEMENTS, check_process, is_inherited, replacement
-from nervix_ffi._native.deadline import MIN_WAIT_S, NO_DEADLINE, Deadline
+from nervix_ffi._native.deadline import NO_DEADLINE, Deadline
 from nervix_ffi._native.handle import TOKEN
 from nervix_ffi._native.library import CData, compiled, ffi, library, official
 from nervix_ffi._native.marshal import NULL, call_with_outputs, check, unsupported_error
@@ -160,7 +161,7 @@ class SessionState:
         with suppress(Error):  # Discard its unread events, or its successor would get them.
             while not self.subscriptions:
                 event = Owner("nx_event", official.nx_event_release)
-                token = new_token(Deadline(MIN_WAIT_S, None))
+                token = new_token(Deadline(ATTEMPT_S, None))
                 unread.pop(self.pointer, None)
                 check(official.nx_session_next_event(self.pointer, token, event.address))
 

@@ -110,6 +110,7 @@ class Call(Wait):
         if not lib.nxx_cancel_is_pending(self.token):
             return True
         if not self._joined:
+            self._deadline.start()
             self._join()
         return False
 

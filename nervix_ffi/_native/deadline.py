@@ -10,14 +10,11 @@ from nervix_ffi._native.waker import Waiters
 from nervix_ffi._util.pickling import refuse_pickling
 from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentError
 
-#: The wait for a timeout of 0. The library checks the deadline before returning a ready result.
-MIN_WAIT_S = 0.01
-
 #: Out of the reach of freezegun, under which timeouts would never expire.
 _clock = SimpleNamespace(now=time.monotonic)
 
 
-def _expiry_time(timeout: float | None, min_wait: float = 0.0) -> float:
+def _expiry_time(timeout: float | None) -> float:
     """Return the monotonic time ``timeout`` seconds from now, or infinity for None."""
     if timeout is None:
         return math.inf
@@ -30,7 +27,7 @@ def _expiry_time(timeout: float | None, min_wait: float = 0.0) -> float:
             f"timeout must be a number of seconds, 0 or more, or None for no limit; got {timeout}"
         )
     now: float = _clock.now()
-    return now + max(timeout, min_wait)
+    return now + timeout
 
 
 class CancelToken:
@@ -71,21 +68,33 @@ class CancelToken:
 
 
 class Deadline:
-    """The absolute deadline and the cancel token of one public call."""
+    """The absolute deadline and the cancel token of one public call.
 
-    __slots__ = ("cancel", "expires_at")
+    A ``deferred`` timeout starts only when the call has made an attempt and must wait. However late
+    that attempt is, it takes what is ready. The token's own deadline is never deferred.
+    """
+
+    __slots__ = ("cancel", "deferred_timeout", "expires_at")
 
     def __init__(
-        self, timeout: float | None, cancel: CancelToken | None, min_wait: float = 0.0
+        self, timeout: float | None, cancel: CancelToken | None, *, deferred: bool = False
     ) -> None:
         self.cancel = cancel
-        self.expires_at = _expiry_time(timeout, min_wait)
+        expires_at = _expiry_time(timeout)
+        self.expires_at = math.inf if deferred else expires_at
+        self.deferred_timeout = timeout if deferred else None
         if cancel is not None:
             if not isinstance(cancel, CancelToken):
                 raise TypeError(
                     f"cancel must be a nervix_ffi.CancelToken, not {type(cancel).__name__}"
                 )
             self.expires_at = min(self.expires_at, cancel._expires_at)
+
+    def start(self, min_timeout: float = 0.0) -> None:
+        """Start a deferred timeout, unless it has started."""
+        if (timeout := self.deferred_timeout) is not None:
+            self.expires_at = min(self.expires_at, _expiry_time(max(timeout, min_timeout)))
+            self.deferred_timeout = None
 
     @property
     def expired(self) -> bool:

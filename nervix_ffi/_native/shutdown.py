@@ -42,7 +42,9 @@ def limit(deadline: Deadline) -> Deadline:
     """Shorten a wait for batches if a finalizer makes it while the interpreter shuts down."""
     if not sys.is_finalizing():
         return deadline
-    return Deadline(min(deadline.remaining(), EXIT_FLUSH_TIMEOUT_S), deadline.cancel)
+    limited = Deadline(min(deadline.remaining(), EXIT_FLUSH_TIMEOUT_S), deadline.cancel)
+    limited.deferred_timeout = deadline.deferred_timeout
+    return limited
 
 
 class ExitFlush:

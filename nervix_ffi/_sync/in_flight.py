@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from nervix_ffi._data.batch import BatchData, IpcData, count_batch_rows
 from nervix_ffi._native import shutdown
 from nervix_ffi._native.atomic import take_claimed
-from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.submission import RowCounts, SubmissionOutcome, batch_error, least_certain
 from nervix_ffi._sync.flush import wait_for
@@ -122,7 +122,7 @@ class InFlight(Uncopyable, Generic[Tag]):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         batch = self.producer._convert(data, cast)
-        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+        deadline = Deadline(timeout, cancel, deferred=True)
         key = next(self._keys)
         ticket = self._group.new_ticket(key, count_batch_rows(self.producer.schema, batch))
         try:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, ClassVar, Generic, TypeVar
 
-from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, lib
 from nervix_ffi._native.marshal import NULL
@@ -92,7 +92,7 @@ class Stream(Uncopyable, Generic[Item]):
             DeadlineError: The timeout expired.
             ClosedError: The stream was closed or has ended.
         """
-        item = self._wait(Deadline(timeout, cancel, MIN_WAIT_S))
+        item = self._wait(Deadline(timeout, cancel, deferred=True))
         if item is None:
             raise ClosedError(self._closed_message)
         return item

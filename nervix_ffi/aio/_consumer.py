@@ -13,7 +13,7 @@ from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._native import marshal
-from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
 from nervix_ffi._native.log import logger
@@ -239,7 +239,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
         await self._close(deadline)
 
     async def _wait_across_gaps(self, idle_timeout: float | None) -> Delivery | None:
-        deadline = Deadline(idle_timeout, self._stop, MIN_WAIT_S)
+        deadline = Deadline(idle_timeout, self._stop, deferred=True)
         was_interrupted = False
         while not self._stop.triggered:
             try:  # Not `suppress`: Ctrl-C in its __exit__ would lose the delivery.
@@ -255,7 +255,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
                     break
                 # The outage used up the wait, and redeliveries may still be on their way.
                 was_interrupted = False
-                deadline = Deadline(idle_timeout, self._stop, MIN_WAIT_S)
+                deadline = Deadline(idle_timeout, self._stop, deferred=True)
         return None
 
     async def _wait(self, deadline: Deadline) -> Delivery | None:

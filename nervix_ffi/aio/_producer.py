@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._data.batch import Batch, BatchData, IpcData, is_ipc, to_batch
 from nervix_ffi._native import shutdown
-from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import CData, ffi, lib, library
 from nervix_ffi._native.uncertainty import mark_uncertain
@@ -151,7 +151,8 @@ class Producer(Endpoint):
             linger: The longest time, in seconds, that a row waits for its batch to fill.
             batch_rows: The rows in a full batch. A batch is also full at 1 MiB, or at the limits
                 of ``grant``.
-            buffer_batches: How many batches can wait to be sent before ``write`` waits.
+            buffer_batches: How many batches can wait to be sent, or to be passed to
+                ``on_failure``, before ``write`` waits. Only the callback's rows can exceed it.
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert values of other types, if no value changes.
             on_failure: Called with the rows of each batch that was not completed, inside a later
@@ -209,7 +210,9 @@ class Producer(Endpoint):
         A failed batch does not stop the load, which raises after it has sent the whole source.
         Any exception, including one from the source, carries the result as ``load_result``.
         Whatever its class, earlier rows may have had effects: resume the load, do not repeat it.
-        Only a KeyboardInterrupt just as the call is entered or returns can lack it.
+        Only a KeyboardInterrupt just as the call is entered or returns can lack it. Rows that
+        were taken from an iterator or a cursor but not sent are in it as not admitted, except an
+        item that the worker thread of the asyncio API was still reading.
 
         Args:
             source: A file, folder, glob or URL; a DataFrame, LazyFrame, Dataset or other Arrow
@@ -227,9 +230,12 @@ class Producer(Endpoint):
             check: If false, return the result instead of raising BatchFailed.
             progress: Called as ``progress(done, total)`` when batches finish. ``done`` counts the
                 leading rows that were skipped or completed, so ``skip=done`` loses no row.
-                ``total`` is None if the source must be read to count its rows.
-            timeout: Seconds for the whole load. None waits forever.
-            cancel: A token that ends the load.
+                ``total`` is None if the source must be read to count its rows. If another
+                exception ends the load and ``done`` has advanced, it is called once more. An
+                Exception from that call is only logged.
+            timeout: Seconds for the whole load. None waits forever. It is checked between the items
+                of the source, and cannot interrupt one that blocks.
+            cancel: A token that ends the load. It is checked as ``timeout`` is.
             **options: How to read the source; see ``ReadOptions``.
 
         Returns:
@@ -333,7 +339,7 @@ class Producer(Endpoint):
                 gave up, unless ``on_failure`` handled them.
             UncertainError: The timeout or the token ended the wait. The batches stay in flight.
         """
-        flush = await checkpoint(self._ledger, self._ledger, Deadline(timeout, cancel, MIN_WAIT_S))
+        flush = await checkpoint(self._ledger, self._ledger, Deadline(timeout, cancel))
         flush.raise_failures(self.schema, partial(Submission, self))
 
     async def close(
@@ -408,7 +414,7 @@ class Producer(Endpoint):
     ) -> Submission:
         batch = await self._convert(data, cast)
         ticket = self._ledger.new_ticket()
-        await self._submit(ticket, batch, Deadline(timeout, cancel, MIN_WAIT_S))
+        await self._submit(ticket, batch, Deadline(timeout, cancel, deferred=True))
         return Submission(self, ticket)
 
     async def _submit(self, ticket: Ticket, data: Batch | IpcData, deadline: Deadline) -> None:

@@ -17,7 +17,7 @@ from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._data.schema import SchemaLike
 from nervix_ffi._native import marshal
 from nervix_ffi._native.atomic import take_all, take_first
-from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import CData, ffi, has_extension, lib, library
@@ -722,7 +722,7 @@ class Session(Uncopyable):
         Raises:
             DeadlineError: No event arrived in time.
         """
-        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+        deadline = Deadline(timeout, cancel, deferred=True)
         # The next event may be of another subscription, so no schema is cached.
         wrap = partial(read_event, schemas=SchemaCache())
         event = await receive(self._handle, lib.nx_session_next_event, "nx_event", deadline, wrap)
@@ -802,7 +802,7 @@ class Session(Uncopyable):
             DeadlineError: No event arrived in time.
         """
         read = lib.nx_session_next_clock_event
-        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+        deadline = Deadline(timeout, cancel, deferred=True)
         event = await receive(self._handle, read, "nx_clock_event", deadline, read_clock_event)
         assert event is not None  # A session's events have no end.
         return event

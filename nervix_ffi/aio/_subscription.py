@@ -14,7 +14,7 @@ from nervix_ffi._data.batch import Batch, arrow_schema
 from nervix_ffi._data.model_reader import model_reader
 from nervix_ffi._data.models import Model
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, library
 from nervix_ffi._native.marshal import require
@@ -208,8 +208,7 @@ class Subscription(Stream[Event]):
 
     async def _wait(self, deadline: Deadline) -> Event | None:
         await asyncio.sleep(0)  # A backlog must not starve other tasks.
-        if deadline.cancel is not None:
-            deadline.check("no event was read")
+        deadline.check_token("no event was read")
         while (event := self._poll()) is None:
             if not await self._wait_for(self._first_unread(), deadline):
                 self._raise_if_ended()
@@ -227,7 +226,7 @@ class Subscription(Stream[Event]):
         self, model: Any, datetimes: bool, idle_timeout: float | None
     ) -> DecodedRows | None:
         """Wait for rows, and decode them from the first unread one. Return None at the end."""
-        deadline = Deadline(idle_timeout, None, MIN_WAIT_S)
+        deadline = Deadline(idle_timeout, None, deferred=True)
         while True:
             await asyncio.sleep(0)  # A backlog must not starve other tasks.
             position = self._first_unread()
@@ -263,13 +262,14 @@ class Subscription(Stream[Event]):
             raise InvalidArgumentError("pass rows, timeout, or both, so that collecting can stop")
         require("nxx_event_batch", "reading a subscription as Arrow")
         import_pyarrow()
-        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+        deadline = Deadline(timeout, cancel, deferred=True)
         while True:
             start = self._first_unread()
             batches, end = await self._peek_batches(start, rows, deadline)
             result: Table = await to_thread(partial(self._to_table, batches, convert))
             if self._cursor.advance(start, end - start):
                 return result
+            deadline.start()
             if deadline.remaining() == 0:
                 return self._to_table([], convert)
 
@@ -285,22 +285,27 @@ class Subscription(Stream[Event]):
                 await asyncio.sleep(0)  # A backlog must not starve other tasks.
                 if self._first_unread() != start:
                     return [], start
-                batch = self._cursor.peek_rows(end, math.ceil(min(missing, MAX_BATCH_ROWS)))
-                if batch is not None:
-                    if batches and batch.schema.fields != batches[0].schema.fields:
+                turn_end = end + MAX_BATCH_ROWS
+                while missing > 0 and end < turn_end:
+                    batch = self._cursor.peek_rows(end, math.ceil(min(missing, MAX_BATCH_ROWS)))
+                    if batch is not None:
+                        if batches and batch.schema.fields != batches[0].schema.fields:
+                            return batches, end
+                        batches.append(batch)
+                        end += len(batch)
+                        missing -= len(batch)
+                        deadline.start()
+                    elif (event := self._peek(end)) is not None:
+                        end += 0 if isinstance(event, Rows) else 1
+                    else:
                         break
-                    batches.append(batch)
-                    end += len(batch)
-                    missing -= len(batch)
-                elif (event := self._peek(end)) is not None:
-                    end += 0 if isinstance(event, Rows) else 1
-                elif not await self._wait_for(end, deadline):
+                deadline.check("no rows were read")
+                if missing > 0 and not await self._wait_for(end, deadline):
                     if batches:
                         break
                     self._cursor.advance(start, end - start)
                     self._raise_if_ended()
                     raise ClosedError(self._closed_message)
-                deadline.check("no rows were read")
         return batches, end
 
     def _to_table(self, batches: list[Batch | Rows], convert: Callable[[Any], Table]) -> Table:
