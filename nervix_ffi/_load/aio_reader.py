@@ -106,7 +106,7 @@ class BatchReader:
         """Raise the source's KeyboardInterrupt or SystemExit once, in place of any other error."""
         error, self._exit = self._exit, None
         if error is not None:
-            raise error from None
+            raise error from error.__cause__  # Hides the error of the token.
 
     async def _catch_exit(self, function: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
         """Keep an exit for the load to raise. From a helper task it would bypass the load."""
