@@ -209,10 +209,10 @@ class Producer(Endpoint):
 
         A failed batch does not stop the load, which raises after it has sent the whole source.
         Any exception, including one from the source, carries the result as ``load_result``.
-        Whatever its class, earlier rows may have had effects: resume the load, do not repeat it.
         Only a KeyboardInterrupt just as the call is entered or returns can lack it. Rows that
         were taken from an iterator or a cursor but not sent are in it as not admitted, except an
         item that the worker thread of the asyncio API was still reading.
+        Whatever the class, earlier rows may have had effects: resume the load, do not repeat it.
 
         Args:
             source: A file, folder, glob or URL; a DataFrame, LazyFrame, Dataset or other Arrow
