@@ -515,7 +515,7 @@ impl Cluster {
         if let Some(outcome) = recorded_outcome(state, reference, &content) {
             if outcome.origin != OutcomeOrigin::Recovered {
                 // Nervix parses a command before it looks at the reference.
-                return refuse_unparsable(session, reference, statements).unwrap_or(outcome);
+                return refuse_unparsable(session, request, statements).unwrap_or(outcome);
             }
             if let Some(status) = &outcome.transaction {
                 state
@@ -966,14 +966,16 @@ fn refuse_statement(reference: &str, statement: &Statement<'_>, message: String)
 /// Builds the outcome for the first syntax error of a request, if it has one.
 fn refuse_unparsable(
     session: &Session,
-    reference: &str,
+    request: &CommandRequest,
     statements: &[Statement<'_>],
 ) -> Option<CommandOutcome> {
-    statements.iter().find_map(|statement| {
-        let error = parse_as(statement.text, session.outbox.dialect.protocol).err()?;
+    let reference = request.execution_reference.as_str();
+    let pieces = transactions::pieces(request, statements);
+    pieces.into_iter().find_map(|(text, start)| {
+        let error = parse_as(text, session.outbox.dialect.protocol).err()?;
         let failure = crate::graph::Failure::from(error);
         failure.unsupported.is_none().then(|| CommandOutcome {
-            diagnostics: transactions::offset_spans(failure.diagnostics, statement.start),
+            diagnostics: transactions::offset_spans(failure.diagnostics, start),
             ..CommandOutcome::plain(
                 reference,
                 CommandDisposition::RequestFailed,

@@ -135,6 +135,21 @@ pub(super) fn leader_redirect(state: &State) -> LeaderRedirect {
     LeaderRedirect { leader }
 }
 
+/// Returns the text and the offset of each statement. A single one keeps its surrounding text, so
+/// that spans match the query.
+pub(super) fn pieces<'a>(
+    request: &'a CommandRequest,
+    statements: &[Statement<'a>],
+) -> Vec<(&'a str, usize)> {
+    match statements {
+        [] | [_] => vec![(request.query.as_str(), 0)],
+        several => several
+            .iter()
+            .map(|statement| (statement.text, statement.start))
+            .collect(),
+    }
+}
+
 /// Makes a statement's diagnostic spans relative to the whole query.
 pub(super) fn offset_spans(diagnostics: Vec<Diagnostic>, start: usize) -> Vec<Diagnostic> {
     let start = u32::try_from(start).unwrap_or(u32::MAX);
@@ -201,14 +216,7 @@ impl Cluster {
     ) -> Decision {
         let reference = request.execution_reference.as_str();
         let domain = request.domain.as_deref();
-        // Pass a single statement with its surrounding text, so that spans match the query.
-        let pieces: Vec<(&str, usize)> = match statements {
-            [] | [_] => vec![(request.query.as_str(), 0)],
-            several => several
-                .iter()
-                .map(|statement| (statement.text, statement.start))
-                .collect(),
-        };
+        let pieces = pieces(request, statements);
         let effects: Vec<TransactionEffect> = pieces
             .iter()
             .map(|(text, _)| TransactionEffect::classify(domain, text))
