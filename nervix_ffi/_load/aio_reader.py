@@ -13,7 +13,7 @@ from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._load.batches import Batches, Splitter
 from nervix_ffi._load.tables import read_table
-from nervix_ffi._native.deadline import CancelToken, Deadline
+from nervix_ffi._native.deadline import CancelToken, Deadline, _clock
 from nervix_ffi._native.waker import Waiters
 from nervix_ffi.aio._wait import pause
 
@@ -160,7 +160,8 @@ class BatchReader:
 
     async def _fill(self, source: AsyncIterable[object]) -> None:
         token = self._token
-        is_timed = self.deadline.expires_at < math.inf
+        expires_at = self.deadline.expires_at
+        is_timed = expires_at < math.inf
         try:
             self._splitter.check_deadline()
             async for item in source:
@@ -173,7 +174,7 @@ class BatchReader:
                 if is_table or len(self._items) >= MAX_BUFFERED_ROWS:
                     self._emptied.clear()
                     await self._emptied.wait()
-                if token.triggered or (is_timed and self.deadline.remaining() == 0):
+                if token.triggered or (is_timed and _clock.now() >= expires_at):
                     self._splitter.check_deadline()
         finally:
             self._filled.set()

@@ -21,7 +21,7 @@ from nervix_ffi._load.paths import InputFile, find_files, is_file, is_pipe
 from nervix_ffi._load.result import LoadRecord
 from nervix_ffi._load.tables import is_cursor, is_table, read_cursor, read_table, read_table_file
 from nervix_ffi._load.text import TextReader
-from nervix_ffi._native.deadline import NO_DEADLINE
+from nervix_ffi._native.deadline import NO_DEADLINE, _clock
 from nervix_ffi._native.marshal import BudgetError
 from nervix_ffi._results.submission import Grant
 from nervix_ffi.errors import DataError
@@ -158,7 +158,8 @@ class Splitter:
         """Split an iterator in which runs of rows may alternate with tables and files."""
         # Per row, these are much cheaper than ``check_deadline``.
         cancel = self.deadline.cancel
-        is_timed = self.deadline.expires_at < math.inf
+        expires_at = self.deadline.expires_at
+        is_timed = expires_at < math.inf
         exhausted = False
         while not exhausted:
             self.check_deadline()
@@ -180,7 +181,7 @@ class Splitter:
                     if (
                         len(rows) >= self._batch_rows
                         or (cancel is not None and cancel.triggered)
-                        or (is_timed and self.deadline.remaining() == 0)
+                        or (is_timed and _clock.now() >= expires_at)
                     ):
                         break
                 else:
