@@ -141,12 +141,9 @@ async fn bad_references_are_rejected_before_any_effect(protocol: ProtocolVersion
         let outcome = session.command(request).await;
         assert_eq!(outcome.disposition, CommandDisposition::RequestFailed);
         assert!(outcome.message.contains(message), "{outcome:?}");
-        for span in outcome
-            .diagnostics
-            .iter()
-            .filter_map(|each| each.span.as_ref())
-        {
-            assert_eq!(&query[span.start as usize..span.end as usize], ";");
+        if message == "parse error" {
+            let usual = session.command(command(None, query)).await;
+            assert_eq!(outcome.diagnostics, usual.diagnostics);
         }
     }
     let read = CommandRequest {
@@ -154,7 +151,13 @@ async fn bad_references_are_rejected_before_any_effect(protocol: ProtocolVersion
         ..command(None, "SHOW CLUSTER STATUS;")
     };
     assert!(completed(&session.command(read).await.disposition));
-    assert!(node.counts().await["executed"].as_object().unwrap().len() == 1);
+    let counts = node.counts().await;
+    for refused in [ahead, expired] {
+        assert!(counts["executed"].get(refused).is_none());
+    }
+    assert_eq!(counts["executed"]["read-1"], 1);
+    let created = session.command(command(None, "CREATE UNPACED DOMAIN d;"));
+    assert!(completed(&created.await.disposition));
 }
 
 // rule: L-2
