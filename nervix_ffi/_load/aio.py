@@ -19,6 +19,7 @@ from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.submission import batch_error, least_certain
 from nervix_ffi.aio._concurrency import call_back, check_callback, to_thread
 from nervix_ffi.aio._in_flight import InFlight
+from nervix_ffi.enums import EndpointState
 from nervix_ffi.errors import Error, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -163,6 +164,8 @@ async def _interrupt_load(
         # The caller will fix the value and resume, which needs every outcome.
         seconds = max(seconds, min(producer.policy.ack_timeout / 1e9, deadline.remaining()))
     cancel = None if deadline.expired else deadline.cancel
+    # The source or ``progress`` can raise the same classes, for reasons of their own.
+    is_stopped = deadline.expired or producer.state == EndpointState.CLOSED
     raised = [error]
     try:
         try:
@@ -179,7 +182,7 @@ async def _interrupt_load(
         raise
     finally:
         result = record.result(reader.position, interrupted=True)
-        if result.counts.unknown:
+        if is_stopped and result.counts.unknown:
             mark_uncertain(error)
         while raised:
             attach_result(raised.pop(), result)

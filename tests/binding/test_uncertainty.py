@@ -306,11 +306,11 @@ def test_load_that_fails_for_another_reason_keeps_its_class(node, session, monke
     def source():
         yield producer.batch(rows(1))
         wait(node, outstanding_batches=1)
-        raise errors.RejectedError("the source has failed")
+        raise errors.DeadlineError("the source has timed out")
 
     monkeypatch.setattr("nervix_ffi._native.shutdown.EXIT_FLUSH_TIMEOUT_S", 0)
     with session.open_producer("gated") as producer:
-        with pytest.raises(errors.RejectedError) as raised:
+        with pytest.raises(errors.DeadlineError) as raised:
             producer.load(source())
         session.open_consumer("out").next(timeout=TIMEOUT_S).ack()
     assert raised.value.load_result.counts.unknown == 1
