@@ -25,6 +25,10 @@ INTERRUPTED = 130
 #: How long connecting may take without a message.
 QUIET_CONNECT_S = 5.0
 
+_STILL_CONNECTING = (
+    "Still connecting. To give up sooner and see each server's answer, use --timeout."
+)
+
 
 class StopSignals(ExitStack):
     """Turns SIGINT, SIGTERM and SIGHUP into a flag, so that they cannot interrupt a write."""
@@ -130,12 +134,11 @@ def with_common_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @contextmanager
-def _report_slow_connect() -> Iterator[None]:
-    """Print a notice during a long connect, which has no session to log to yet."""
+def report_if_slow(seconds: float, notice: str) -> Iterator[None]:
+    """Print a notice if the block is still running after ``seconds``."""
     from nervix_ffi.cli._output import print_status
 
-    notice = "Still connecting. To give up sooner and see each server's answer, use --timeout."
-    timer = threading.Timer(QUIET_CONNECT_S, print_status, (notice, "yellow"))
+    timer = threading.Timer(seconds, print_status, (notice, "yellow"))
     timer.daemon = True
     timer.start()
     try:
@@ -144,7 +147,7 @@ def _report_slow_connect() -> Iterator[None]:
         timer.cancel()
 
 
-def open_session(*, needs_domain: bool = True) -> Session:
+def open_session(*, needs_domain: bool = True, list_timeout: float | None = None) -> Session:
     """Connect with the command line's options, selecting the only domain by default."""
     from nervix_ffi.cli._output import show_log
 
@@ -159,7 +162,7 @@ def open_session(*, needs_domain: bool = True) -> Session:
             raise click.UsageError(f"No password for {settings.username}. Set NERVIX_PASSWORD.")
         password = click.prompt(f"Password of {settings.username}", hide_input=True, err=True)
     try:
-        with _report_slow_connect():
+        with report_if_slow(QUIET_CONNECT_S, _STILL_CONNECTING):
             session = connect(
                 **target,
                 password=password,
@@ -173,12 +176,12 @@ def open_session(*, needs_domain: bool = True) -> Session:
     except errors.ConnectError as error:
         if error.unauthenticated and settings.username is None and sys.stdin.isatty():
             options["username"] = DEFAULT_USER
-            return open_session(needs_domain=needs_domain)
+            return open_session(needs_domain=needs_domain, list_timeout=list_timeout)
         raise
     # An empty --domain selects none, to resume a command that was sent without one.
     wants_domain = session.domain is None and (needs_domain or target["domain"] != "")
     if wants_domain and has_extension("nxx_outcome_details"):
-        names = [domain.name for domain in session.domains()]
+        names = [domain.name for domain in session.domains(timeout=list_timeout)]
         if len(names) == 1:
             session.use(names[0])
         elif needs_domain:

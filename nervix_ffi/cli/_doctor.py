@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import platform
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
 from importlib.metadata import PackageNotFoundError, version
 
 import click
 from rich.text import Text
 
 import nervix_ffi
-from nervix_ffi import ConnectError, Error, Session
+from nervix_ffi import Error, InvalidArgumentError, Session
 from nervix_ffi.cli._common import FAILED, UNREACHABLE, open_session, with_common_options
 from nervix_ffi.cli._output import out, print_json
 from nervix_ffi.errors import CommandFailed, ReferenceExpired, RejectedError
 
 #: The name of a check, whether it passed, and a message.
 Finding = tuple[str, bool, str]
+
+#: How long each request may take without --timeout. It leaves time to move on to another server.
+CHECK_TIMEOUT_S = 8.0
 
 
 def _run_checks() -> Iterator[Finding]:
@@ -27,21 +31,27 @@ def _run_checks() -> Iterator[Finding]:
     system = f"Python {platform.python_version()}, {platform.platform()}"
     yield "versions", True, f"nervix-ffi {package}, {system}"
     yield "library", True, nervix_ffi.library().path
-    try:
-        session = open_session(needs_domain=False)
-    except ConnectError as error:
-        yield "connection", False, f"{error}. To use another server, set --server or NERVIX_SERVER"
-        return
-    with session:
+    timeout = click.get_current_context().obj.get("timeout", CHECK_TIMEOUT_S)
+    with ExitStack() as stack:
+        try:
+            session = stack.enter_context(open_session(needs_domain=False, list_timeout=timeout))
+            # A server of another build can greet, and then fail every request.
+            domains = session.domains(timeout=timeout) if nervix_ffi.library().bundled else None
+        except InvalidArgumentError:
+            raise
+        except Error as error:
+            advice = "To use another server, set --server or NERVIX_SERVER"
+            yield "connection", False, f"{error}. {advice}"
+            return
         yield "connection", True, repr(session).strip("<>")
-        if nervix_ffi.library().bundled:
-            yield from _check_domain(session)
-        else:
+        if domains is None:
             yield "domains", True, "not checked, because that needs the bundled library"
+        else:
+            status = {domain.name: domain.status for domain in domains}
+            yield from _check_domain(session, status, timeout)
 
 
-def _check_domain(session: Session) -> Iterator[Finding]:
-    status = {domain.name: domain.status for domain in session.domains()}
+def _check_domain(session: Session, status: Mapping[str, str], timeout: float) -> Iterator[Finding]:
     summary = ", ".join(f"{name} ({state})" for name, state in status.items())
     yield "domains", bool(status), summary or "none yet: create one with CREATE UNPACED DOMAIN"
     domain = session.domain
@@ -53,14 +63,14 @@ def _check_domain(session: Session) -> Iterator[Finding]:
     if status[domain] == "stopped":
         advice = f"Start it: nervix -d {domain} -c 'START;'"
         yield "domain", False, f"{domain} is stopped, so it processes no rows. {advice}"
-    yield _check_clock(session)
+    yield _check_clock(session, timeout)
 
 
-def _check_clock(session: Session) -> Finding:
+def _check_clock(session: Session, timeout: float) -> Finding:
     """Check for clock skew. The server validates the timestamp in each execution reference."""
     try:
-        with session.transaction() as transaction:
-            transaction.revert()
+        with session.transaction(timeout=timeout) as transaction:
+            transaction.revert(timeout=timeout)
     except (ReferenceExpired, RejectedError, CommandFailed) as error:
         # No typed reply identifies a fast clock, so every refusal gets the advice.
         advice = "Check this machine's clock (timedatectl set-ntp true)"

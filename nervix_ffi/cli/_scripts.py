@@ -19,6 +19,7 @@ from nervix_ffi._plexus.statements import Statement, find_unfinished_begin, spli
 from nervix_ffi.cli._common import FAILED, fail, open_session, with_common_options
 from nervix_ffi.cli._output import out, print_json, print_status, safe_text, show_outcome
 from nervix_ffi.cli._resume import prepare, resumable
+from nervix_ffi.cli._stop_hint import StopHint
 
 _files = click.argument(
     "files", metavar="FILE...", nargs=-1, required=True, type=click.File(encoding="utf-8-sig")
@@ -43,8 +44,12 @@ def run_script(statements: list[Statement], json: bool, reference: str | None = 
         )
     if reference is not None and len(statements) != 1:
         raise click.UsageError("--reference needs exactly the statement that was interrupted.")
-    report = partial(show_outcome, as_json=json)
-    with open_session(needs_domain=False) as session, resumable(session):
+    texts = (statement.text for statement in statements)
+    with (
+        open_session(needs_domain=False) as session,
+        resumable(session),
+        StopHint().watch(texts, partial(show_outcome, as_json=json)) as report,
+    ):
         if reference is None:
             run_statements(session, statements, None, None, report)
         else:
@@ -128,4 +133,7 @@ def apply(files: tuple[Any, ...], yes: bool, report: bool, json: bool) -> None:
             click.confirm("Apply this?", abort=True, err=True)
         elif drops and not yes:
             fail("\n".join(("Nothing was changed. Pass --yes to confirm:", *drops)), FAILED)
-        changes.apply(on_outcome=partial(show_outcome, as_json=json))
+        # Each stage has one outcome.
+        texts = ("" if each.transactional else each.statements[0].text for each in changes._stages)
+        with StopHint().watch(texts, partial(show_outcome, as_json=json)) as on_outcome:
+            changes.apply(on_outcome=on_outcome)

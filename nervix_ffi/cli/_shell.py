@@ -22,12 +22,13 @@ from nervix_ffi import CommandFailed, Error, Execution, InvalidArgumentError, Ou
 from nervix_ffi._native.lexer import identifier, redact, tokenize
 from nervix_ffi._native.marshal import require
 from nervix_ffi._plan.sync import run_statements
-from nervix_ffi._plexus.statements import split_script
+from nervix_ffi._plexus.statements import naming_file, read_script, split_script
 from nervix_ffi._results.graph import keywords_for
 from nervix_ffi._sync.subscription import Subscription
 from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
 from nervix_ffi.cli._output import make_table, out, print_status, show_outcome
+from nervix_ffi.cli._stop_hint import StopHint
 from nervix_ffi.cli._watch import Screen, follow
 from nervix_ffi.enums import TransactionState
 
@@ -110,6 +111,7 @@ class Shell:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._in_transaction = False
+        self._stop_hint = StopHint()
         #: The latest execution whose outcome is unknown.
         self._uncertain: Execution | None = None
         self._shortcuts: dict[str, tuple[Callable[[str], object], str, str]] = {
@@ -195,7 +197,9 @@ class Shell:
         elif text.startswith("\\"):
             print_status(f"Unknown command {name}. Type \\? for help.", "red")
         elif text:
-            run_statements(self._session, split_script(text), None, None, self._show)
+            statements = split_script(text)
+            with self._stop_hint.watch((each.text for each in statements), self._show) as show:
+                run_statements(self._session, statements, None, None, show)
 
     def _show(self, outcome: Outcome) -> None:
         show_outcome(outcome)
@@ -258,13 +262,20 @@ class Shell:
         _show_rows(self._session.subscribe(relay, where=condition or None))
 
     def _run_file(self, path: str) -> None:
-        self._session.run_script(Path(path).expanduser(), on_outcome=self._show)
+        script = Path(path).expanduser()
+        text = read_script(script) + "\n"  # So that it is never taken for a path.
+        with (
+            naming_file(script),
+            self._stop_hint.watch((each.text for each in split_script(text)), self._show) as show,
+        ):
+            self._session.run_script(text, on_outcome=show)
 
     def _recover(self, _: str) -> None:
         if self._uncertain is None:
             out.print("No statement is in doubt.")
         else:
-            self._show(self._uncertain.run())
+            with self._stop_hint.watch([self._uncertain.query], self._show) as show:
+                show(self._uncertain.run())
             self._uncertain = None
 
     def _quit(self, _: str) -> None:

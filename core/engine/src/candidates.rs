@@ -11,9 +11,8 @@ use crate::time::Instant;
 
 /// How long an attempt may stay silent before the next one starts beside it.
 const STAGGER: Duration = Duration::from_secs(1);
-const MAX_ATTEMPTS: usize = 3;
-/// A name can resolve to ever new addresses during an outage.
-const MAX_FAILURES: usize = 256;
+/// The bound on each list of past candidates, because a name can resolve to ever new addresses.
+const MAX_REMEMBERED: usize = 256;
 
 /// One address of a server, or a server whose name has yet to be resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,16 +46,27 @@ struct Attempt {
     started_at: Instant,
 }
 
+/// What last happened to a candidate. They are tried in this order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    #[default]
+    Good,
+    Lost,
+    Failed,
+}
+
 /// Decides which candidate to try, and when. Its owner performs the attempts and reports their ends.
 #[derive(Debug, Default)]
 pub struct Candidates {
     queue: VecDeque<Candidate>,
     attempts: BTreeMap<ConnId, Attempt>,
     next_start: Instant,
-    /// The latest failure of each candidate.
+    /// The latest failure of each candidate since the last `clear`.
     failures: VecDeque<(Candidate, Cause)>,
-    /// The order of servers, and of addresses, begins after this one.
-    pub(crate) unstable: Option<Candidate>,
+    /// Ordered by their last change.
+    standings: VecDeque<(Candidate, Standing)>,
+    /// The result of each name's latest lookup.
+    resolved: Vec<Candidate>,
 }
 
 impl Candidates {
@@ -67,17 +77,71 @@ impl Candidates {
         }
     }
 
-    pub(crate) fn add_servers(&mut self, mut origins: Vec<Origin>) {
-        let unstable = self.unstable.as_ref();
-        rotate_past(&mut origins, unstable.map(|each| &each.origin));
-        for origin in origins {
-            self.add(origin.into());
+    pub(crate) fn add_servers(&mut self, origins: Vec<Origin>) {
+        self.add_ranked(origins.into_iter().map(Candidate::from).collect());
+    }
+
+    /// Appends the servers other than `current`. Returns whether there are any.
+    pub(crate) fn add_others(&mut self, origins: Vec<Origin>, current: &Candidate) -> bool {
+        // A name may stand for several nodes, but its IPv4 and IPv6 addresses are the same ones.
+        let is_ipv4 = |each: &Candidate| each.address.map(|address| address.is_ipv4());
+        let siblings = self.resolved.iter().filter(|each| {
+            each.origin == current.origin && *each != current && is_ipv4(each) == is_ipv4(current)
+        });
+        let servers = origins.into_iter().filter(|each| *each != current.origin);
+        let others: Vec<_> = (servers.map(Candidate::from).chain(siblings.cloned())).collect();
+        let has_others = !others.is_empty();
+        self.add_ranked(others);
+        has_others
+    }
+
+    fn add_ranked(&mut self, mut candidates: Vec<Candidate>) {
+        candidates.sort_by_cached_key(|candidate| self.rank(candidate));
+        for candidate in candidates {
+            self.add(candidate);
         }
+    }
+
+    /// Good candidates keep their order, and the others take turns. A name ranks as the address of
+    /// it that was used last.
+    fn rank(&self, candidate: &Candidate) -> (Standing, usize) {
+        let mut standings = self.standings.iter().enumerate();
+        let latest = standings.rfind(|(_, (each, _))| match candidate.address {
+            Some(_) => each == candidate,
+            None => each.origin == candidate.origin,
+        });
+        match latest {
+            None | Some((_, (_, Standing::Good))) => (Standing::Good, 0),
+            Some((index, (_, standing))) => (*standing, index),
+        }
+    }
+
+    fn set_standing(&mut self, candidate: Candidate, standing: Standing) {
+        self.standings.retain(|(each, _)| *each != candidate);
+        self.standings.push_back((candidate, standing));
+        if self.standings.len() > MAX_REMEMBERED {
+            self.standings.pop_front();
+        }
+    }
+
+    /// Has a candidate tried after the others, except those whose last attempt failed. If it was
+    /// lost before and has not served since, it could hide those for ever, so it joins them.
+    pub(crate) fn on_lost(&mut self, candidate: Candidate, has_served: bool) {
+        let standing = match self.rank(&candidate).0 {
+            Standing::Lost | Standing::Failed if !has_served => Standing::Failed,
+            _ => Standing::Lost,
+        };
+        self.set_standing(candidate, standing);
+    }
+
+    /// Has a candidate tried after all others.
+    pub(crate) fn put_last(&mut self, candidate: Candidate) {
+        self.set_standing(candidate, Standing::Failed);
     }
 
     /// Starts the next attempt, if one is due. A candidate without an address needs a lookup.
     pub fn start(&mut self, now: Instant, next_conn: &mut u64) -> Option<(ConnId, Candidate)> {
-        while self.has_room(now) {
+        while self.next_start <= now {
             let candidate = self.queue.pop_front()?;
             if self.attempted().any(|other| *other == candidate) {
                 continue;
@@ -94,18 +158,14 @@ impl Candidates {
         None
     }
 
-    /// Returns when the next attempt may start, unless one has to end first.
-    pub fn next_start(&self) -> Option<Instant> {
-        (self.attempts.len() < MAX_ATTEMPTS).then_some(self.next_start)
-    }
-
-    fn has_room(&self, now: Instant) -> bool {
-        self.next_start().is_some_and(|due| due <= now)
+    /// Returns when the next attempt may start.
+    pub fn next_start(&self) -> Instant {
+        self.next_start
     }
 
     /// Returns whether an attempt could start, if a candidate were left.
     pub(crate) fn wants_more(&self, now: Instant) -> bool {
-        self.queue.is_empty() && self.has_room(now)
+        self.queue.is_empty() && self.next_start <= now
     }
 
     /// Returns whether every candidate has been tried and has failed.
@@ -134,29 +194,46 @@ impl Candidates {
     }
 
     /// Ends an attempt. The next one follows at once.
-    pub(crate) fn finish(&mut self, conn: ConnId) -> Option<Candidate> {
+    fn finish(&mut self, conn: ConnId) -> Option<Candidate> {
         let attempt = self.attempts.remove(&conn)?;
         self.next_start = Instant::ORIGIN;
         Some(attempt.candidate)
     }
 
+    /// Ends an attempt that was greeted. Those that it has overtaken count as failed.
+    pub(crate) fn on_greeted(&mut self, conn: ConnId) -> Option<Candidate> {
+        let winner = self.finish(conn)?;
+        let overtaken = self.attempts.range(..conn);
+        let overtaken: Vec<_> = overtaken.map(|(_, each)| each.candidate.clone()).collect();
+        for candidate in overtaken {
+            self.put_last(candidate);
+        }
+        // A greeting disproves a failed attempt, but not that the server cannot serve.
+        let standing = match self.rank(&winner).0 {
+            Standing::Lost => Standing::Lost,
+            Standing::Good | Standing::Failed => Standing::Good,
+        };
+        self.set_standing(winner.clone(), standing);
+        Some(winner)
+    }
+
     /// Ends a lookup. The addresses take the place of their name, at the front.
-    pub fn on_resolved(&mut self, conn: ConnId, mut addresses: Vec<SocketAddr>) {
+    pub fn on_resolved(&mut self, conn: ConnId, addresses: Vec<SocketAddr>) {
         let Some(name) = self.finish(conn) else {
             return;
         };
         self.failures.retain(|(failed, _)| *failed != name);
-        let unstable = self.unstable.as_ref();
-        rotate_past(
-            &mut addresses,
-            unstable.and_then(|each| each.address.as_ref()),
-        );
-        let later = std::mem::take(&mut self.queue);
         let resolved = addresses.into_iter().map(|address| Candidate {
             origin: name.origin.clone(),
             address: Some(address),
         });
-        for candidate in resolved.chain(later) {
+        let resolved: Vec<_> = resolved.collect();
+        self.resolved.retain(|each| each.origin != name.origin);
+        self.resolved.splice(..0, resolved.iter().cloned());
+        self.resolved.truncate(MAX_REMEMBERED);
+        let later = std::mem::take(&mut self.queue);
+        self.add_ranked(resolved);
+        for candidate in later {
             self.add(candidate);
         }
     }
@@ -169,15 +246,19 @@ impl Candidates {
             Some((_, latest)) => *latest = cause,
             None => self.failures.push_back((candidate.clone(), cause)),
         }
-        if self.failures.len() > MAX_FAILURES {
+        if self.failures.len() > MAX_REMEMBERED {
             self.failures.pop_front();
         }
+        self.put_last(candidate.clone());
         Some(candidate)
     }
 
-    /// Forgets everything, and returns the connections that were still being opened.
+    /// Ends all attempts, and returns the connections that were still being opened.
     pub(crate) fn clear(&mut self) -> impl Iterator<Item = ConnId> {
-        let attempts = std::mem::take(self).attempts.into_iter();
+        self.queue.clear();
+        self.failures.clear();
+        self.next_start = Instant::ORIGIN;
+        let attempts = std::mem::take(&mut self.attempts).into_iter();
         attempts.filter_map(|(conn, attempt)| attempt.candidate.address.and(Some(conn)))
     }
 
@@ -198,12 +279,5 @@ impl Candidates {
                 None => format!("{candidate}: its name is still being resolved"),
             });
         failed.chain(silent).collect::<Vec<_>>().join("; ")
-    }
-}
-
-/// Rotates `items` so that `last` comes last, if it is among them.
-fn rotate_past<T: PartialEq>(items: &mut [T], last: Option<&T>) {
-    if let Some(index) = items.iter().position(|item| Some(item) == last) {
-        items.rotate_left(index.saturating_add(1));
     }
 }

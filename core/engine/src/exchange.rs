@@ -121,6 +121,8 @@ pub(crate) struct Exchange {
     pub(crate) opened_at: Instant,
     /// Whether a host request has been answered on this exchange.
     pub(crate) served_host: bool,
+    /// Whether any request has been answered, or reported as in progress.
+    pub(crate) has_replied: bool,
     /// When a frame last arrived.
     pub(crate) last_received: Instant,
     /// The total size of the frames that were sent.
@@ -170,6 +172,7 @@ impl Exchange {
             progress_interval_ms: (nanos(request_timeout) / 4_000_000).max(100),
             opened_at: now,
             served_host: false,
+            has_replied: false,
             last_received: now,
             sent_bytes: 0,
             send_limit: u64::MAX,
@@ -289,6 +292,7 @@ impl Exchange {
                     self.timed.insert((now, id));
                 }
                 pending.sent = now;
+                self.has_replied = true;
                 return Ok(Some((pending.purpose.clone(), body)));
             }
             ReplyBody::TransferPart(part) => {
@@ -341,6 +345,7 @@ impl Exchange {
         self.limited.remove(&id);
         if let Some(pending) = self.pending.remove(&id) {
             self.timed.remove(&(pending.sent, id));
+            self.has_replied = true;
             self.served_host |= pending.purpose.is_host_initiated();
         }
     }

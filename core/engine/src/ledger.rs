@@ -898,6 +898,12 @@ impl Ledgers {
         })
     }
 
+    /// Returns the ledger in which a call waits.
+    pub(crate) fn awaited_in(&self, call: CallId) -> Option<LedgerId> {
+        let mut ledgers = self.by_id.iter();
+        ledgers.find_map(|(id, ledger)| ledger.awaited_by.contains_key(&call).then_some(*id))
+    }
+
     pub(crate) fn warn(&mut self, cx: &mut Context) {
         self.warning.retain(|id| {
             let Some(ledger) = self.by_id.get_mut(id) else {

@@ -218,6 +218,10 @@ impl Writer {
         });
     }
 
+    pub(crate) fn has_call(&self, call: CallId) -> bool {
+        self.writes.iter().any(|(other, _)| *other == call)
+    }
+
     /// Removes a waiting write, and returns whether there was one.
     pub(crate) fn stop(&mut self, call: CallId) -> bool {
         let index = self.writes.iter().position(|(other, _)| *other == call);

@@ -50,11 +50,18 @@ def test_unreachable_server_and_unknown_domain(nervix: Nervix, node: LoopbackNod
 
 @pytest.mark.integration
 def test_silent_servers_are_passed(nervix: Nervix, node: LoopbackNode) -> None:
-    """The fourth server gets its turn only when the first attempt has timed out."""
     with ExitStack() as stack:
         silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
         servers = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in silent]
         assert nervix("doctor", "--server", ",".join([*servers, node.uri])).returncode == 0
+
+
+@pytest.mark.parametrize("options", [(), ("-d", "shop")])
+def test_server_of_another_build(nervix: Nervix, node: LoopbackNode, options: tuple[str]) -> None:
+    node.control("corrupt", what="identifier", kind="DomainsObserved", count=10**6)
+    result = nervix("doctor", *options)
+    assert result.returncode == 3
+    assert re.search(r"^FAIL +connection .*may be different builds", result.stdout, re.M)
 
 
 def test_untrusted_certificate_and_wrong_password(nervix: Nervix, tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ pub(super) async fn connect(origin: &Origin, job: &Job) -> Result<Link, String> 
             let answer = timeout(limit, attempt(candidate, job.config.clone()));
             attempts.spawn(async move { (conn, answer.await) });
         }
-        let next_start = candidates.next_start().filter(|due| *due > now);
+        let next_start = Some(candidates.next_start()).filter(|due| *due > now);
         let due = epoch + Duration::from_nanos(next_start.unwrap_or(now).as_nanos());
         let (conn, answer) = tokio::select! {
             Some(ended) = attempts.join_next() => ended.map_err(|error| error.to_string())?,

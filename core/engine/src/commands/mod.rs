@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
+use nervix_wire::types::LeaderRedirect;
+
 use crate::api::{
-    CallId, CallResult, ConnId, Error, ErrorKind, ExecutionId, Outcome, PrepareOptions, SentParams,
+    single_line, truncate_message, CallId, CallResult, ConnId, Error, ErrorKind, ExecutionId, Outcome, PrepareOptions, SentParams,
 };
 use crate::clocks::Clocks;
 use crate::context::Context;
@@ -20,6 +22,7 @@ use crate::time::Wakeup;
 mod abandoned;
 mod archives;
 mod execution;
+mod leader;
 mod outcomes;
 mod queue;
 mod replies;
@@ -31,6 +34,7 @@ pub(crate) use replies::Loss;
 pub(crate) use sending::Progress;
 
 use execution::{Attempts, Execution, Failure};
+use leader::LeaderSearch;
 use queue::{Queue, Run};
 use transactions::ActiveTransaction;
 
@@ -56,6 +60,7 @@ pub(crate) struct Commands {
     clock_attaches: BTreeSet<ExecutionId>,
     /// Subscribe and attach commands whose effect must be undone.
     abandoned_opens: BTreeSet<ExecutionId>,
+    search: LeaderSearch,
 
     transaction: Option<ActiveTransaction>,
     /// Each BEGIN whose transaction was abandoned before the outcome was known.
@@ -75,7 +80,7 @@ pub(crate) struct CommandContext<'a> {
     pub(crate) current: Option<ConnId>,
     /// A connection is being opened, which will replace the current one.
     pub(crate) is_connecting: bool,
-    /// Why no server is reachable, during an outage.
+    /// Why the session has no working connection, during an outage.
     pub(crate) outage: Option<&'a Error>,
     pub(crate) next_conn: &'a mut u64,
     pub(crate) servers: &'a mut ServerList,
@@ -104,6 +109,19 @@ impl CommandContext<'_> {
     /// Returns the exchange to send on. There is none while connecting or moving to the leader.
     fn usable_exchange(&self) -> Option<&Exchange> {
         self.current_exchange().filter(|_| !self.is_connecting)
+    }
+
+    /// Returns the leader that a redirect names, if it can be followed, and a description.
+    fn read_redirect(&mut self, redirect: &LeaderRedirect) -> (Option<Origin>, String) {
+        let leader = redirect.leader.as_ref();
+        match leader.map(|leader| self.servers.learn_leader(leader)) {
+            Some(Ok(origin)) => {
+                let description = format!("the server reports {origin} as the leader");
+                (Some(origin), description)
+            }
+            Some(Err(problem)) => (None, problem),
+            None => (None, "the server knows no leader".to_owned()),
+        }
     }
 
     /// Moves the session to `leader`, unless that is the server of `conn`. Returns whether it is
@@ -226,27 +244,48 @@ impl Commands {
         kind: ErrorKind,
         reason: &str,
     ) -> bool {
-        let Some(run) = self.queue.remove(call) else {
+        let Some(id) = self.queue.execution_of(call) else {
             return false;
         };
-        self.fail_run(cx, &run, Failure::Stopped(kind, reason.to_owned()));
+        // During an outage, `reason` has the cause already.
+        let reason = match self.cause(id).filter(|_| cx.outage.is_none()) {
+            Some((_, cause)) => format!("{reason} ({})", single_line(&truncate_message(cause))),
+            None => reason.to_owned(),
+        };
+        if let Some(run) = self.queue.remove(call) {
+            self.fail_run(cx, &run, Failure::Stopped(kind, reason));
+        }
         true
     }
 
     /// Fails the calls whose deadline has passed. A running archive step has its own timeouts.
     pub(crate) fn expire(&mut self, cx: &mut CommandContext<'_>) {
-        let expired: Vec<CallId> = self
+        // Find every cause first, because a queued command takes it from the one in front.
+        let expired: Vec<_> = self
             .queue
             .expired(cx.session.now)
             .filter(|run| !self.has_archive_step(run.execution))
-            .map(|run| run.call)
+            .map(|run| (run.call, self.timeout_cause(cx, run.execution)))
             .collect();
-        for call in expired {
+        for (call, (kind, reason)) in expired {
             if let Some(run) = self.queue.remove(call) {
-                let (kind, reason) = self.timeout_cause(cx, run.execution);
                 self.give_up(cx, &run, kind, reason);
             }
         }
+    }
+
+    /// Returns the last reason why a waiting command, or the one in front, made no progress.
+    fn cause(&self, id: ExecutionId) -> Option<(ErrorKind, String)> {
+        let front = self.queue.front()?;
+        let own = || self.executions.get(&front.execution)?.cause.clone();
+        let (kind, cause) = self.search.cause.clone().or_else(own)?;
+        Some(match front.execution == id {
+            true => (kind, cause),
+            false => {
+                let cause = format!("it was queued behind another command: {cause}");
+                (ErrorKind::Transport, cause)
+            }
+        })
     }
 
     /// Explains why a command has no outcome at its deadline.
@@ -254,8 +293,7 @@ impl Commands {
         if let Some(outage) = cx.outage {
             return (outage.kind, outage.message.clone());
         }
-        let execution = self.executions.get(&id);
-        if let Some(cause) = execution.and_then(|execution| execution.cause.clone()) {
+        if let Some(cause) = self.cause(id) {
             return cause;
         }
         let timeout = match self.archive(id) {
@@ -311,6 +349,7 @@ impl Commands {
             execution.outcome.get_or_insert_with(|| Arc::new(outcome));
             execution.reported |= self.queue.contains_execution(id);
         }
+        self.end_search();
         self.forget_archive(cx, id);
     }
 
@@ -395,6 +434,13 @@ impl Commands {
     fn set_cause(&mut self, id: ExecutionId, kind: ErrorKind, reason: String) {
         if let Some(execution) = self.executions.get_mut(&id) {
             execution.cause = Some((kind, reason));
+        }
+        self.end_search();
+    }
+
+    fn clear_cause(&mut self, id: ExecutionId) {
+        if let Some(execution) = self.executions.get_mut(&id) {
+            execution.cause = None;
         }
     }
 

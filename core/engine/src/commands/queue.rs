@@ -72,6 +72,10 @@ impl Queue {
         self.by_call.contains_key(&call)
     }
 
+    pub(super) fn execution_of(&self, call: CallId) -> Option<ExecutionId> {
+        Some(self.runs.get(self.by_call.get(&call)?)?.execution)
+    }
+
     pub(super) fn contains_execution(&self, id: ExecutionId) -> bool {
         self.sequences(id).next().is_some()
     }

@@ -86,6 +86,8 @@ impl Commands {
     /// Extends the deadline of a command that the server is still working on (C-12, D-4). A backup
     /// has a fixed one.
     pub(crate) fn on_progress(&mut self, cx: &CommandContext<'_>, id: ExecutionId) {
+        self.clear_cause(id);
+        self.end_search();
         if self.archive(id).is_none() {
             let extended = cx.session.deadline();
             self.queue
@@ -257,47 +259,51 @@ impl Commands {
         id: ExecutionId,
         redirect: &LeaderRedirect,
     ) {
-        let leader = match &redirect.leader {
-            Some(leader) => cx.servers.learn_leader(leader),
-            None => Err("the server knows no leader".to_owned()),
-        };
-        let mut reason = match &leader {
-            Ok(origin) => format!("the server reports {origin} as the leader"),
-            Err(problem) => problem.clone(),
-        };
+        let (leader, mut reason) = cx.read_redirect(redirect);
         let run = self.queue.front_mut().filter(|run| run.execution == id);
         if let Some(run) = run.filter(|_| cx.current == Some(conn)) {
             if let Some(error) = &run.redirect_error {
                 reason = format!("{reason} ({error})");
             }
             run.redirects = run.redirects.saturating_add(1);
-            run.leaderless = !leader.is_ok_and(|origin| cx.follow_leader(conn, origin));
+            run.leaderless = !leader.is_some_and(|origin| cx.follow_leader(conn, origin));
             // Avoid a tight loop between servers that disagree about the leader.
             if run.redirects > 1 || run.leaderless {
                 self.back_off(cx, id);
             }
         }
-        let reason = format!("no leader accepted the command: {reason}");
-        self.set_cause(id, ErrorKind::Transport, reason);
+        self.clear_cause(id);
+        if cx.current == Some(conn) {
+            self.on_no_leader(cx.session.now, ErrorKind::Transport, &reason);
+        }
     }
 
-    /// Retries on the current server, because the leader that it named cannot be reached.
-    pub(crate) fn on_redirect_failed(
+    /// Retries on the current server, because the others cannot be reached.
+    pub(crate) fn on_move_failed(
         &mut self,
         cx: &mut CommandContext<'_>,
         kind: ErrorKind,
         reason: &str,
     ) {
-        if let Some(run) = self.queue.front_mut() {
-            run.redirect_error = Some(truncate_message(reason.to_owned()));
+        // Without a leader to follow, that remains the cause.
+        if let Some(run) = self.queue.front_mut().filter(|run| !run.leaderless) {
+            let reason = truncate_message(reason.to_owned());
+            let problem = format!("the leader cannot be reached ({reason})");
+            run.redirect_error = Some(reason);
             let id = run.execution;
-            self.set_cause(id, kind, reason.to_owned());
+            self.on_no_leader(cx.session.now, kind, &problem);
             self.back_off(cx, id);
         }
     }
 
     /// Skips the backoff now that there is a leader. `is_local` means the current server leads.
     pub(crate) fn on_leader_known(&mut self, cx: &CommandContext<'_>, is_local: bool) {
+        if !self.has_waiting_call() {
+            self.end_search();
+        } else if is_local {
+            self.restart_search();
+            self.search.cause = None;
+        }
         if let Some(run) = self.queue.front_mut() {
             // The limit guards against servers that claim leadership but keep redirecting.
             let is_credible = is_local && run.redirects <= MAX_FAST_REDIRECTS;

@@ -623,6 +623,7 @@ impl Commands {
                         active.binding = Binding::Bound(conn);
                         active.failed_end_conn = None;
                     }
+                    self.end_search();
                 }
                 AttachDisposition::TransactionAlreadyFinished(_)
                     if self
@@ -645,10 +646,9 @@ impl Commands {
                 }
                 AttachDisposition::LeaderRedirect(redirect) => {
                     self.set_binding(retry);
-                    let leader = redirect
-                        .leader
-                        .map(|leader| cx.servers.learn_leader(&leader));
-                    if let Some(Ok(origin)) = leader {
+                    let (leader, reason) = cx.read_redirect(&redirect);
+                    self.on_no_leader(cx.session.now, ErrorKind::Transport, &reason);
+                    if let Some(origin) = leader {
                         cx.follow_leader(conn, origin);
                     }
                 }

@@ -14,7 +14,7 @@ use super::producers::Pace;
 use super::state::{
     reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, PendingOpen, Side, Waiter,
 };
-use super::Endpoints;
+use super::{Endpoints, NOT_RESTORED};
 use crate::api::{
     truncate_message, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind,
     Role, Uncertainty,
@@ -49,6 +49,7 @@ impl Endpoints {
                 due: Instant::ORIGIN,
                 backoff,
                 in_flight: None,
+                cause: None,
             },
         );
     }
@@ -67,6 +68,7 @@ impl Endpoints {
             Role::Producer => "the producer was closed",
             Role::Consumer => "the consumer was closed",
         };
+        endpoint.obstacle = None;
         match endpoint.attach_state {
             AttachState::Attached(attachment) => {
                 endpoint.attach_state = AttachState::Closing {
@@ -140,9 +142,9 @@ impl Endpoints {
                     return true;
                 }
             }
-            let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
+            let is_admitting = endpoint.is_admitting();
             let message = match &mut endpoint.side {
-                Side::Producer(producer) => producer.stop(call, attached, reason),
+                Side::Producer(producer) => producer.stop(call, is_admitting, reason),
                 Side::Consumer(consumer) => consumer.stop(call, reason),
             };
             if let Some(message) = message {
@@ -332,6 +334,7 @@ impl Endpoints {
             OpenReply::Rejected(rejected) if is_busy(&rejected) => {
                 open.due = cx.retry_at(&mut open.backoff, RETRY_BACKOFF);
                 open.in_flight = None;
+                open.cause = Some(describe_rejection(&rejected));
                 self.opens.insert(call, open);
             }
             OpenReply::Rejected(rejected) => {
@@ -393,9 +396,7 @@ impl Endpoints {
                     None => {
                         endpoint.attach_state = AttachState::Attached(attachment);
                         endpoint.attached_at = cx.now;
-                        if let Side::Producer(producer) = &mut endpoint.side {
-                            producer.admission = admission;
-                        }
+                        endpoint.set_admission(cx.now, admission);
                         let request = &endpoint.request;
                         let name = format!("{}.{}", request.domain, request.endpoint);
                         cx.log.info(format!("reopened {name}"));
@@ -414,9 +415,13 @@ impl Endpoints {
             OpenReply::Rejected(rejected) if !is_busy(&rejected) && !is_too_large(&rejected) => {
                 self.require_reopen(cx, id, ReopenReason::ProtocolViolated, None);
             }
-            OpenReply::Refused(..) | OpenReply::Rejected(_) | OpenReply::Cancelled(_) => {
-                self.on_restoration_refused(cx, id);
+            OpenReply::Refused(refusal, message) => {
+                self.on_restoration_refused(cx, id, refusal.text(), &message);
             }
+            OpenReply::Rejected(rejected) => {
+                self.on_restoration_refused(cx, id, NOT_RESTORED, &describe_rejection(&rejected));
+            }
+            OpenReply::Cancelled(_) => self.on_restoration_refused(cx, id, NOT_RESTORED, ""),
         }
         if may_have_opened {
             self.release_orphan(cx, attachment, role);
@@ -424,16 +429,26 @@ impl Endpoints {
         Ok(())
     }
 
-    /// Schedules another restoration attempt with backoff.
-    pub(crate) fn on_restoration_refused(&mut self, cx: &mut Context, id: EndpointId) {
-        if let Some(endpoint) = self.by_id.get_mut(&id) {
-            if let Some(reopening) = &mut endpoint.reopening {
-                reopening.back_off(cx);
-            } else if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
-                let wait = endpoint.backoff.next(BACKGROUND_BACKOFF, cx.jitter);
-                endpoint.attach_state = AttachState::Interrupted { due: cx.now + wait };
-            }
+    /// Records why a restoration failed, and schedules another with backoff.
+    pub(crate) fn on_restoration_refused(
+        &mut self,
+        cx: &mut Context,
+        id: EndpointId,
+        problem: &'static str,
+        detail: &str,
+    ) {
+        let Some(endpoint) = self.by_id.get_mut(&id) else {
+            return;
+        };
+        if let Some(reopening) = &mut endpoint.reopening {
+            reopening.back_off(cx);
+        } else if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
+            let wait = endpoint.backoff.next(BACKGROUND_BACKOFF, cx.jitter);
+            endpoint.attach_state = AttachState::Interrupted { due: cx.now + wait };
+        } else {
+            return;
         }
+        endpoint.set_obstacle(cx.now, problem, detail);
     }
 
     /// Sends an open again, after its exchange was lost.
@@ -533,6 +548,10 @@ impl Endpoints {
             Duration::ZERO
         };
         endpoint.attach_state = AttachState::Interrupted { due: cx.now + wait };
+        endpoint.obstacle = None;
+        if !session_lost {
+            endpoint.set_obstacle(cx.now, "its attachment ended", reason);
+        }
         if let Side::Producer(producer) = &mut endpoint.side {
             // Time spent waiting for credit does not count against the restoration.
             for (_, deadline) in producer.waiters.values_mut() {
@@ -554,6 +573,7 @@ impl Endpoints {
     ) {
         if let Some(endpoint) = self.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::ReopenRequired(reason, refusal);
+            endpoint.obstacle = None;
         }
         let error = reopen_error(reason, refusal);
         self.fail_waiting_calls(cx, id, &error, &error.message);
@@ -571,6 +591,7 @@ impl Endpoints {
         self.writers.on_producer_ended(id);
         if let Some(endpoint) = self.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::Closed;
+            endpoint.obstacle = None;
             for call in std::mem::take(&mut endpoint.close_calls) {
                 cx.finish(call, Ok(CallResult::Closed));
             }
@@ -657,7 +678,8 @@ impl Endpoints {
 
     // ---- progress
 
-    pub(crate) fn expire(&mut self, cx: &mut Context, unanswered: &str) {
+    /// Fails the calls whose time is up. `outage` is appended to their reason.
+    pub(crate) fn expire(&mut self, cx: &mut Context, outage: &str) {
         while let Some(oldest) = self.opens.first_entry() {
             if oldest.get().deadline > cx.now {
                 break;
@@ -666,22 +688,27 @@ impl Endpoints {
             if let Some(conn) = open.in_flight {
                 cx.cancel_request(conn, PendingRequest::Open(call, open.role));
             }
-            let message = format!("nothing was opened: {unanswered}");
+            let cause = open.cause.as_deref();
+            let cause = cause.unwrap_or("no reply arrived within the retry timeout");
+            let message = format!("nothing was opened: {cause}{outage}");
             cx.finish(call, Err(Error::new(ErrorKind::Transport, message)));
         }
         self.settlements.expire(cx);
         let mut expired = Vec::new();
         for endpoint in self.by_id.values_mut() {
-            match (&mut endpoint.side, endpoint.attach_state) {
+            let waiters = match (&mut endpoint.side, endpoint.attach_state) {
                 (
                     Side::Producer(producer),
                     AttachState::Interrupted { .. } | AttachState::Restoring(_),
-                ) => expired.extend(producer.expire(cx.now)),
+                ) => producer.expire(cx.now),
                 _ => continue,
-            }
+            };
+            expired.extend((waiters.into_iter()).map(|each| (each, endpoint.describe_obstacle())));
         }
-        let reason = "the producer could not be restored within the retry timeout";
-        for waiter in expired {
+        for (waiter, obstacle) in expired {
+            let reason = &format!(
+                "the producer could not be restored within the retry timeout{outage}{obstacle}"
+            );
             match waiter {
                 Waiter::Submit(submit) => {
                     let message = format!("nothing was submitted: {reason}");
@@ -755,6 +782,7 @@ impl Endpoints {
         for id in ids {
             self.serve(cx, id);
             self.warn_overdue(cx, id);
+            self.warn_about_obstacle(cx, id);
             self.send_close(cx, id);
             self.forget_if_freed(cx, id);
         }

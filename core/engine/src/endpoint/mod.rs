@@ -9,12 +9,14 @@ use crate::time::{Instant, Wakeup};
 
 mod consumers;
 mod lifecycle;
+mod obstacle;
 mod producers;
 mod reopening;
 mod settlements;
 mod state;
 mod writers;
 
+pub(crate) use obstacle::NOT_RESTORED;
 use settlements::Settlements;
 pub(crate) use state::AttachmentId;
 use state::{AttachState, Endpoint, PendingOpen, Side};
@@ -99,6 +101,9 @@ impl Endpoints {
                 .and_then(|reopening| reopening.due)
             {
                 wakeup.at(due);
+            }
+            if let Some(obstacle) = &endpoint.obstacle {
+                obstacle.timers(wakeup);
             }
             let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
             match &endpoint.side {

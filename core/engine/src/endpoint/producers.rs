@@ -10,13 +10,14 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
+use super::obstacle::SUSPENDED;
 use super::state::{
     not_admitted, reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, Owner,
     Producer, Resolved, SendState, Side, Submission, Submit, Waiter,
 };
 use super::Endpoints;
 use crate::api::{
-    truncate_message, CallId, CallResult, EndpointId, Error, ErrorKind, PendingSubmission,
+    truncate_message, CallId, CallResult, EndpointId, Error, ErrorKind, PendingSubmission, Role,
     SubmissionOutcome, SubmissionResult, Uncertainty,
 };
 use crate::context::Context;
@@ -25,6 +26,7 @@ use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::exchange::{PendingRequest, SendError};
 use crate::invariant::expected;
 use crate::ledger::{group_closed, GroupId, LedgerId, Ticket};
+use crate::time::Instant;
 use crate::writer::{writer_closed, WriterId};
 
 /// When a batch that is due is sent.
@@ -177,6 +179,7 @@ impl Endpoints {
             return Ok(());
         };
         let (attach_state, contract) = (endpoint.attach_state, Arc::clone(&endpoint.contract));
+        let is_admitting = endpoint.is_admitting();
         let Side::Producer(producer) = &mut endpoint.side else {
             debug_assert!(false, "a consumer submitted a batch");
             return Ok(());
@@ -240,6 +243,13 @@ impl Endpoints {
         };
         if retryable && open {
             producer.retry(&contract, submission, cx.now);
+            if is_admitting {
+                let problem = match result {
+                    SubmissionResult::NotAdmitted(SubmissionRefusal::Suspended) => SUSPENDED,
+                    _ => "the server is too busy to admit a batch",
+                };
+                endpoint.set_obstacle(cx.now, problem, &message);
+            }
             return Ok(());
         }
         // The attachment ended, and a refused batch is never retried on another one.
@@ -255,22 +265,25 @@ impl Endpoints {
             message
         };
         let resolved = producer.resolve(submission, SubmissionOutcome { result, message });
+        if is_admitting {
+            endpoint.obstacle = None;
+        }
         self.report_outcomes(cx, resolved);
         Ok(())
     }
 
     pub(crate) fn on_admission_changed(
         &mut self,
+        now: Instant,
         attachment: AttachmentId,
         admission: ProducerAdmission,
     ) {
         let Some(id) = self.find(attachment) else {
             return;
         };
-        if let Some(Side::Producer(producer)) =
-            self.by_id.get_mut(&id).map(|endpoint| &mut endpoint.side)
-        {
-            producer.admission = admission;
+        let endpoint = self.by_id.get_mut(&id);
+        if let Some(endpoint) = endpoint.filter(|endpoint| endpoint.role() == Role::Producer) {
+            endpoint.set_admission(now, admission);
         }
     }
 

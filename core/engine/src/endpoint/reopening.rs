@@ -8,12 +8,12 @@ use std::time::Duration;
 use nervix_wire::Violation;
 
 use super::lifecycle::OpenReply;
-use super::state::{reopen_error, AttachState, AttachmentId, Side};
-use super::Endpoints;
+use super::state::{reopen_error, AttachState, AttachmentId};
+use super::{Endpoints, NOT_RESTORED};
 use crate::api::{CallId, CallResult, EndpointId, Error, ErrorKind};
 use crate::context::Context;
 use crate::contract::{OpenRefusal, ReopenReason};
-use crate::engine::{is_busy, is_too_large};
+use crate::engine::{describe_rejection, is_busy, is_too_large};
 use crate::invariant::expected;
 use crate::servers::{Backoff, RETRY_BACKOFF};
 use crate::time::Instant;
@@ -29,8 +29,6 @@ pub(super) struct Reopening {
     /// The time of the next attempt, or `None` while one is in flight.
     pub(super) due: Option<Instant>,
     backoff: Backoff,
-    /// The wait has been logged.
-    is_logged: bool,
 }
 
 impl Reopening {
@@ -51,7 +49,6 @@ impl Endpoints {
                     calls: Vec::new(),
                     due: Some(cx.now + FIRST_ATTEMPT_DELAY),
                     backoff: Backoff::default(),
-                    is_logged: false,
                 });
                 reopening.calls.extend(call);
                 return;
@@ -79,9 +76,6 @@ impl Endpoints {
         let Some(endpoint) = expected(self.by_id.get_mut(&id)) else {
             return Ok(());
         };
-        let Some(reopening) = expected(endpoint.reopening.as_mut()) else {
-            return Ok(());
-        };
         let name = format!("{}.{}", endpoint.request.domain, endpoint.request.endpoint);
         match reply {
             OpenReply::Accepted(contract, admission) => {
@@ -89,20 +83,14 @@ impl Endpoints {
                 endpoint.contract = Arc::new(contract);
                 endpoint.attach_state = AttachState::Attached(attachment);
                 endpoint.attached_at = cx.now;
-                if let Side::Producer(producer) = &mut endpoint.side {
-                    producer.admission = admission;
-                }
+                endpoint.set_admission(cx.now, admission);
                 cx.log.info(format!("reopened {name}"));
                 self.end_reopening(cx, id, &Ok(CallResult::Reopened));
             }
-            OpenReply::Refused(refusal, _)
+            OpenReply::Refused(refusal, message)
                 if refusal.is_temporary() || refusal == OpenRefusal::DomainStopped =>
             {
-                if !std::mem::replace(&mut reopening.is_logged, true) {
-                    cx.log
-                        .warn(format!("{name} is waiting to reopen: {}", refusal.text()));
-                }
-                reopening.back_off(cx);
+                self.on_restoration_refused(cx, id, refusal.text(), &message);
             }
             OpenReply::Refused(refusal, _) => {
                 let (reason, refusal) = refusal.reopen_reason();
@@ -112,7 +100,10 @@ impl Endpoints {
             OpenReply::Rejected(rejected) if !is_busy(&rejected) && !is_too_large(&rejected) => {
                 self.require_reopen(cx, id, ReopenReason::ProtocolViolated, None);
             }
-            OpenReply::Rejected(_) | OpenReply::Cancelled(_) => reopening.back_off(cx),
+            OpenReply::Rejected(rejected) => {
+                self.on_restoration_refused(cx, id, NOT_RESTORED, &describe_rejection(&rejected));
+            }
+            OpenReply::Cancelled(_) => self.on_restoration_refused(cx, id, NOT_RESTORED, ""),
         }
         Ok(())
     }

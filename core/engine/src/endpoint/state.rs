@@ -8,6 +8,7 @@ use bytes::Bytes;
 use nervix_wire::types::{ProducerAdmission, SubmissionRefusal};
 
 use super::consumers::Consumer;
+use super::obstacle::Obstacle;
 use super::reopening::Reopening;
 use crate::api::{
     CallId, ConnId, EndpointState, Error, ErrorKind, Role, SubmissionOutcome, SubmissionResult,
@@ -15,7 +16,7 @@ use crate::api::{
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::invariant::expected;
-use crate::ledger::Ticket;
+use crate::ledger::{LedgerId, Ticket};
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
 use crate::writer::WriterId;
@@ -59,6 +60,7 @@ pub(super) struct Endpoint {
     /// The host freed its handle.
     pub(super) freed: bool,
     pub(super) reopening: Option<Reopening>,
+    pub(super) obstacle: Option<Obstacle>,
     pub(super) side: Side,
 }
 
@@ -77,6 +79,8 @@ pub(super) struct PendingOpen {
     pub(super) due: Instant,
     pub(super) backoff: Backoff,
     pub(super) in_flight: Option<ConnId>,
+    /// Why the last attempt failed.
+    pub(super) cause: Option<String>,
 }
 
 impl PendingOpen {
@@ -98,7 +102,7 @@ impl Endpoint {
             Role::Producer => Side::Producer(Producer::new(admission)),
             Role::Consumer => Side::Consumer(Consumer::default()),
         };
-        Self {
+        let mut endpoint = Self {
             request,
             contract: Arc::new(contract),
             attach_state: AttachState::Attached(attachment),
@@ -107,8 +111,11 @@ impl Endpoint {
             close_calls: Vec::new(),
             freed: false,
             reopening: None,
+            obstacle: None,
             side,
-        }
+        };
+        endpoint.set_admission(since, admission);
+        endpoint
     }
 
     pub(super) fn attachment_id(&self) -> Option<AttachmentId> {
@@ -366,14 +373,30 @@ impl Producer {
         submissions.any(|submission| matches!(submission.owner, Owner::Ledger(_)))
     }
 
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    pub(super) fn has_batch_of(&self, ledger: LedgerId) -> bool {
+        let mut owners = self.submissions.values().map(|batch| &batch.owner);
+        owners.any(|owner| matches!(owner, Owner::Ledger(ticket) if ticket.ledger == ledger))
+    }
+
+    /// Returns whether a call waits for credit or for an outcome.
+    pub(super) fn has_call(&self, call: CallId) -> bool {
+        let mut waiters = self.waiters.values();
+        waiters.any(|(waiter, _)| matches!(waiter, Waiter::Submit(submit) if submit.call == call))
+            || self.rejoins.iter().any(|(_, other)| *other == call)
+    }
+
     /// Removes a waiting call and returns its error message.
-    pub(super) fn stop(&mut self, call: CallId, attached: bool, reason: &str) -> Option<String> {
+    pub(super) fn stop(&mut self, call: CallId, is_admitting: bool, reason: &str) -> Option<String> {
         let place = self.waiters.iter().find_map(|(place, (waiter, _))| {
             matches!(waiter, Waiter::Submit(submit) if submit.call == call).then_some(*place)
         });
         if let Some(place) = place {
             self.waiters.remove(&place);
-            let cause = if attached {
+            let cause = if is_admitting {
                 ", because earlier batches hold all the credit or wait to be sent. Check that a \
                  consumer acknowledges the rows, or increase credit_batches or credit_bytes"
             } else {

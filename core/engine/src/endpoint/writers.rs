@@ -59,6 +59,19 @@ impl Writers {
         Some(self.by_id.get(&id)?.writer.rows_written)
     }
 
+    /// Returns the producer of a ledger's writers.
+    pub(super) fn producer_of(&self, ledger: LedgerId) -> Option<EndpointId> {
+        let group = GroupId(0);
+        let (id, entry) = self.by_id.range(WriterId { ledger, group }..).next()?;
+        (id.ledger == ledger).then_some(entry.producer)
+    }
+
+    /// Returns the producer of the writer in which a write waits.
+    pub(super) fn producer_awaited_by(&self, call: CallId) -> Option<EndpointId> {
+        let mut full = self.full.iter().filter_map(|id| self.by_id.get(id));
+        Some(full.find(|entry| entry.writer.has_call(call))?.producer)
+    }
+
     /// Removes a waiting write, and returns what its end means for the row.
     pub(super) fn stop(&mut self, call: CallId) -> Option<&'static str> {
         let mut full = self.full.iter();

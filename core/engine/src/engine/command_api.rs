@@ -79,7 +79,7 @@ impl Engine {
             unix_millis: now.unix_millis,
             current: self.current,
             is_connecting: !self.candidates.is_exhausted(),
-            outage: self.outage.as_ref(),
+            outage: self.outage.as_ref().map(|outage| &outage.error),
             next_conn: &mut self.next_conn,
             servers: &mut self.servers,
             subscriptions: &mut self.subscriptions,

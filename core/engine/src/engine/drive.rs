@@ -10,6 +10,7 @@ use nervix_wire::types::{
 use super::Engine;
 use crate::api::{Cause, ConnId, Error, ErrorKind, Now, SubscriptionId};
 use crate::commands::{Commands, Progress};
+use crate::endpoint::NOT_RESTORED;
 use crate::exchange::{Exchange, PendingRequest, SendError};
 use crate::restoration::RestorationCause;
 use crate::subscriptions::SubscriptionState;
@@ -23,6 +24,7 @@ impl Engine {
             self.fail_pending_calls();
             return;
         }
+        self.review_outage(now);
         self.expire(now);
         // Taking an event can unblock a request, and sending a request can produce an event.
         self.deliver();
@@ -31,6 +33,7 @@ impl Engine {
             self.send_requests(now);
         }
         self.drive_retired(now);
+        self.search_for_leader(now);
         self.start_attempts(now);
         debug_assert_eq!(
             self.exchanges.len(),
@@ -80,7 +83,7 @@ impl Engine {
                 break;
             }
             let (call, lookup) = oldest.remove_entry();
-            let outage = self.outage.clone();
+            let outage = self.outage.as_ref().map(|outage| outage.error.clone());
             let cause = outage
                 .map(|error| (error.kind, error.message))
                 .or(lookup.cause);
@@ -141,7 +144,7 @@ impl Engine {
             }
             PendingRequest::RestoreEndpoint(endpoint, _) => {
                 let (endpoints, cx) = &mut self.endpoints(now);
-                endpoints.on_restoration_refused(cx, endpoint);
+                endpoints.on_restoration_refused(cx, endpoint, NOT_RESTORED, &message);
             }
             _ => {}
         }

@@ -118,8 +118,8 @@ impl Engine {
     }
 
     pub(super) fn expire_endpoint_calls(&mut self, now: Now) {
-        let unanswered = self.with_connect_error("no reply arrived within the retry timeout");
+        let outage = self.describe_outage();
         let (endpoints, cx) = &mut self.endpoints(now);
-        endpoints.expire(cx, &unanswered);
+        endpoints.expire(cx, &outage);
     }
 }

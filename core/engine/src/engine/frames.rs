@@ -89,6 +89,7 @@ impl Engine {
             }
             ServerBody::ProducerAdmissionChanged(changed) => {
                 self.endpoints.on_admission_changed(
+                    now.mono,
                     AttachmentId {
                         conn,
                         id: changed.producer,
@@ -173,10 +174,18 @@ impl Engine {
         let is_leader = match leadership {
             Leadership::LeaderIsRemote(remote) => {
                 // An unusable address is reported when a command is redirected to it.
-                let _ = self.servers.learn_leader(&remote.leader);
+                let leader = self.servers.learn_leader(&remote.leader);
+                if let (Ok(leader), true) = (leader, self.is_searching) {
+                    self.candidates.add(leader.into());
+                }
                 false
             }
-            Leadership::LeaderIsServingNode(_) => true,
+            Leadership::LeaderIsServingNode(_) => {
+                if self.is_searching {
+                    self.reset_attempts();
+                }
+                true
+            }
             Leadership::LeaderUnknown => return,
         };
         self.with_commands(now, |commands, cx| commands.on_leader_known(cx, is_leader));

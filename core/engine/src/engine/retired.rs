@@ -18,7 +18,7 @@ use crate::invariant::expected;
 use crate::servers::{Backoff, BACKGROUND_BACKOFF};
 use crate::time::{Instant, Wakeup};
 
-const MOVED: &str = "the session moved to the leader";
+const MOVED: &str = "the session moved to another server, to reach the leader";
 
 /// The state that the server of a retired exchange may still hold for it.
 #[derive(Debug, Default)]

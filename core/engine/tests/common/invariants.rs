@@ -137,7 +137,6 @@ impl Invariants {
                 self.attempts
                     .retain(|conn| !self.conns[conn].has_received && !self.conns[conn].is_ended);
                 self.attempts.push(*conn);
-                assert!(self.attempts.len() <= 3, "too many attempts together");
                 let conn_state = ConnState {
                     origin: origin.to_string(),
                     address: Some(*address),

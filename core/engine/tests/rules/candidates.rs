@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 
 use nervix_engine::{Call, CallId, Cause, ConnId, Connection, ErrorKind, Stop};
+use nervix_wire::types::{ClientMessage, ClientRequest, CommandRequest};
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::{Harness, RETRY_TIMEOUT};
+use crate::harness::{Harness, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
@@ -41,9 +42,15 @@ fn with_candidates(count: u8, test: impl Fn(&mut Harness, CallId)) {
             let mut harness = Harness::new(&seeds);
             harness.names.insert("a", addresses(count));
             let call = if reconnects {
-                let conn = harness.connect();
-                harness.advance(2 * SEC);
-                harness.lose(conn);
+                // The lost candidate is tried last, so lose each in turn.
+                harness.call(Call::Connect);
+                harness.call(Call::NextClockEvent);
+                for number in 1..=count {
+                    let conn = next_at(&mut harness, number);
+                    harness.greet(conn);
+                    harness.advance(2 * SEC);
+                    harness.lose(conn);
+                }
                 harness.execute(CREATE).0
             } else {
                 harness.call(Call::Connect)
@@ -61,6 +68,14 @@ fn opened_at(harness: &mut Harness, number: u8) -> ConnId {
     let (conn, _) = harness.opened();
     assert_eq!(harness.watch.conns[&conn].address, Some(address(number)));
     conn
+}
+
+/// Like [`opened_at`], but lets time pass until there is a connection.
+fn next_at(harness: &mut Harness, number: u8) -> ConnId {
+    while !harness.will_open() {
+        harness.advance(10 * MS);
+    }
+    opened_at(harness, number)
 }
 
 fn assert_online(harness: &Harness) {
@@ -85,17 +100,15 @@ fn failed_candidate_is_followed_at_once() {
 // rule: D-3, T-8
 #[test]
 fn silent_candidates_are_staggered_and_any_can_win() {
-    for winner in 0..3 {
-        with_candidates(4, |harness, _| {
-            let conns = [1, 2, 3].map(|number| {
+    for winner in 0..5 {
+        with_candidates(5, |harness, _| {
+            let conns = [1, 2, 3, 4, 5].map(|number| {
                 let conn = opened_at(harness, number);
                 harness.advance(SEC - MS);
                 harness.opens_nothing();
                 harness.advance(MS);
                 conn
             });
-            harness.advance(5 * SEC);
-            harness.opens_nothing();
             harness.greet(conns[winner]);
             assert_online(harness);
             for conn in conns {
@@ -109,7 +122,7 @@ fn silent_candidates_are_staggered_and_any_can_win() {
 
 // rule: T-8
 #[test]
-fn timed_out_attempt_makes_room() {
+fn silent_attempt_times_out() {
     with_candidates(4, |harness, _| {
         harness.advance(10 * SEC);
         let conns = [1, 2, 3, 4].map(|number| opened_at(harness, number));
@@ -207,6 +220,58 @@ fn candidate_that_greets_and_closes_is_tried_last() {
     });
 }
 
+// rule: D-3, T-8
+#[test]
+fn lost_candidate_is_tried_after_all_but_the_failed_ones() {
+    for (is_silent, times_out) in [(false, false), (false, true), (true, false)] {
+        with_candidates(3, |harness, _| {
+            let first = opened_at(harness, 1);
+            if !is_silent {
+                harness.close(first, refused());
+            }
+            let second = next_at(harness, 2);
+            harness.greet(second);
+            for (id, request) in harness.all_sent(second).into_iter().map(command_of) {
+                harness.reply(second, id, completed(&request.execution_reference));
+            }
+            let (call, _, reference) = harness.execute(CREATE);
+            harness.complete(second, call, &reference);
+            harness.execute(CREATE);
+            // An earlier loss and a timeout together count as a failure.
+            let was_lost = harness.engine.counts().connections_lost > 0;
+            match times_out {
+                true => harness.advance(REQUEST_TIMEOUT),
+                false => harness.lose(second),
+            }
+            for number in if times_out && was_lost { [3, 1, 2] } else { [3, 2, 1] } {
+                let conn = next_at(harness, number);
+                harness.close(conn, refused());
+            }
+        });
+    }
+}
+
+fn command_of(message: ClientMessage) -> (u64, CommandRequest) {
+    match message.request {
+        ClientRequest::CommandRequest(command) => (message.request_id, command),
+        other => panic!("{other:?}"),
+    }
+}
+
+// rule: D-3, T-8
+#[test]
+fn candidate_that_never_answers_does_not_hide_one_that_failed() {
+    let mut harness = Harness::new(&["http://10.0.0.1:1", "http://10.0.0.2:1"]);
+    harness.call(Call::Connect);
+    let first = opened_at(&mut harness, 1);
+    harness.close(first, refused());
+    harness.execute(CREATE);
+    for number in [2, 2, 1] {
+        let conn = next_at(&mut harness, number);
+        harness.greet(conn);
+    }
+}
+
 // rule: D-1, T-2
 #[test]
 fn redirect_tries_only_the_addresses_of_the_leader() {
@@ -219,7 +284,7 @@ fn redirect_tries_only_the_addresses_of_the_leader() {
     harness.reply(conn, id, redirect(&reference, Some(leader)));
     let first = opened_at(&mut harness, 1);
     harness.close(first, refused());
-    harness.advance(5 * SEC);
+    harness.advance(2 * SEC);
     let [silent, third] = [2, 3].map(|number| opened_at(&mut harness, number));
     harness.opens_nothing();
     harness.sends_nothing(conn);

@@ -268,6 +268,19 @@ impl Harness {
         self.pump();
     }
 
+    /// Takes the warnings that have been logged.
+    pub(crate) fn warnings(&mut self) -> Vec<String> {
+        let records = self.engine.take_records().into_iter();
+        let warnings = records.filter(|record| record.level == NoticeLevel::Warning);
+        warnings.map(|record| record.message).collect()
+    }
+
+    /// Ends a call at the host's deadline, and returns the message.
+    pub(crate) fn time_out(&mut self, call: CallId) -> String {
+        self.stop(call, Stop::Deadline);
+        self.fails(call, ErrorKind::Deadline).message
+    }
+
     pub(crate) fn is_waiting(&self, call: CallId) -> bool {
         !self.results.contains_key(&call)
     }

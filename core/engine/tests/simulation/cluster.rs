@@ -34,6 +34,8 @@ pub(crate) struct Node {
     pub up: bool,
     /// Accepts requests but never replies.
     pub mute: bool,
+    /// Greets, but answers no request.
+    pub hung: bool,
     /// The node's view of the leader.
     pub view: Option<usize>,
     /// The limits announced to new connections and enforced on uploads and restores.
@@ -157,6 +159,7 @@ impl Cluster {
                 .map(|_| Node {
                     up: true,
                     mute: false,
+                    hung: false,
                     view: Some(0),
                     limits: Limits::default(),
                 })

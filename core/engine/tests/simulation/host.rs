@@ -1187,6 +1187,19 @@ impl World {
         }
     }
 
+    /// Runs a new command, which must complete within one call and take effect once.
+    pub(crate) fn complete_command(&mut self) {
+        let index = self.prepare(Kind::Command);
+        let call = self.start(Action::Execute(index));
+        while self.host.waits(call) {
+            self.until(self.now + SEC / 10);
+        }
+        let prepared = &self.host.prepared[index];
+        assert!(prepared.outcome.is_some(), "{call:?} did not finish");
+        let record = &self.cluster.records[&*prepared.reference];
+        assert_eq!(record.effects, u32::from(!record.failed()));
+    }
+
     /// Retries every command until it has an outcome.
     fn finish_commands(&mut self) {
         for index in 0..self.host.prepared.len() {

@@ -21,6 +21,7 @@ mod endpoints;
 mod fairness;
 mod host;
 mod ledger;
+mod minority;
 mod transactions;
 mod workers;
 mod world;
@@ -34,6 +35,8 @@ use world::{Stats, World};
 
 const SEEDS: u64 = 100;
 
+type Scenario = fn(&mut World) -> Stats;
+
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| {
         text.parse()
@@ -42,12 +45,12 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Runs one seed; a failure is repeated with a trace, and prints its end and the seed.
-fn run(seed: u64, verbose: bool) -> Option<Stats> {
+fn run(scenario: Scenario, seed: u64, verbose: bool) -> Option<Stats> {
     let mut world = World::new(seed, verbose);
-    let result = catch_unwind(AssertUnwindSafe(|| world.run()));
+    let result = catch_unwind(AssertUnwindSafe(|| scenario(&mut world)));
     match result {
         Ok(counts) => Some(counts),
-        Err(_) if !verbose => run(seed, true),
+        Err(_) if !verbose => run(scenario, seed, true),
         Err(_) => {
             for line in world.trace.iter() {
                 eprintln!("{line}");
@@ -68,8 +71,18 @@ fn run(seed: u64, verbose: bool) -> Option<Stats> {
 // rule
 #[test]
 fn converges_after_faults() {
+    run_seeds(World::run);
+}
+
+// rule: D-1, D-2, D-3, E-2, T-8
+#[test]
+fn commands_finish_while_a_majority_is_healthy() {
+    run_seeds(World::run_with_sick_minority);
+}
+
+fn run_seeds(scenario: Scenario) {
     if let Some(seed) = number("NERVIX_SIM_SEED") {
-        let counts = run(seed, true).expect("the seed fails");
+        let counts = run(scenario, seed, true).expect("the seed fails");
         println!("seed {seed}: {counts:?}");
         return;
     }
@@ -86,7 +99,7 @@ fn converges_after_faults() {
                 if seed >= first + seeds || failures.lock().unwrap().len() >= 3 {
                     break;
                 }
-                match run(seed, false) {
+                match run(scenario, seed, false) {
                     Some(counts) => total.lock().unwrap().add(&counts),
                     None => failures.lock().unwrap().push(seed),
                 }

@@ -330,7 +330,7 @@ impl World {
             ..FaultRates::default()
         };
         for node in &mut self.cluster.nodes {
-            (node.up, node.mute) = (true, false);
+            (node.up, node.mute, node.hung) = (true, false, false);
         }
         for node in &mut self.cluster.nodes {
             node.limits.frame = node.limits.frame.max(2 * SMALL_FRAME_BYTES);
@@ -743,7 +743,8 @@ impl World {
 
     fn arrive_at_node(&mut self, conn: ConnId, frame: &[u8]) {
         let link = self.links.get_mut(&conn).unwrap();
-        link.black_holed |= self.cluster.nodes[link.node].mute;
+        let node = &self.cluster.nodes[link.node];
+        link.black_holed |= node.mute || node.hung;
         if link.dead || link.black_holed {
             return;
         }
@@ -1076,10 +1077,14 @@ impl World {
             }
             4..=6 => {
                 for node in &mut self.cluster.nodes {
-                    (node.up, node.mute) = (true, false);
+                    (node.up, node.mute, node.hung) = (true, false, false);
                 }
                 let leader = self.rng.index(nodes);
                 self.elect(Some(leader), true);
+            }
+            7 if self.rng.chance(40.0) => {
+                self.note(|| format!("node {node} hangs"));
+                self.cluster.nodes[node].hung = true;
             }
             7 => {
                 self.note(|| format!("node {node} mute"));
