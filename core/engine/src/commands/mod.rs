@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 use nervix_wire::types::LeaderRedirect;
 
 use crate::api::{
-    single_line, truncate_message, CallId, CallResult, ConnId, Error, ErrorKind, ExecutionId, Outcome, PrepareOptions, SentParams,
+    single_line, truncate_message, CallId, CallResult, ConnId, Error, ErrorKind, ExecutionId,
+    Outcome, PrepareOptions, SentParams,
 };
 use crate::clocks::Clocks;
 use crate::context::Context;

@@ -121,7 +121,8 @@ impl Endpoints {
             return;
         };
         // A refused batch that was sent again may have been admitted.
-        let is_resent = matches!(&endpoint.side, Side::Producer(producer) if !producer.has_unsent());
+        let is_resent =
+            matches!(&endpoint.side, Side::Producer(producer) if !producer.has_unsent());
         if endpoint.is_admitting() && is_resent {
             return;
         }

@@ -390,7 +390,12 @@ impl Producer {
     }
 
     /// Removes a waiting call and returns its error message.
-    pub(super) fn stop(&mut self, call: CallId, is_admitting: bool, reason: &str) -> Option<String> {
+    pub(super) fn stop(
+        &mut self,
+        call: CallId,
+        is_admitting: bool,
+        reason: &str,
+    ) -> Option<String> {
         let place = self.waiters.iter().find_map(|(place, (waiter, _))| {
             matches!(waiter, Waiter::Submit(submit) if submit.call == call).then_some(*place)
         });

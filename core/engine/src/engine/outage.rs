@@ -73,11 +73,12 @@ impl Engine {
         let Some(exchange) = self.current.and_then(|conn| self.exchanges.get(&conn)) else {
             return;
         };
-        let is_stable = now.mono.since(exchange.opened_at) >= MIN_STABLE;
+        let is_stable =
+            now.mono.since(exchange.opened_at) >= MIN_STABLE && exchange.oldest_sent_at().is_none();
         let ended = self.outage.take_if(|outage| match outage.error.kind {
             // A violation can follow the replies to the restorations.
             ErrorKind::Protocol => exchange.served_host || is_stable,
-            _ => exchange.has_replied || (is_stable && exchange.oldest_sent_at().is_none()),
+            _ => exchange.has_replied || is_stable,
         });
         if ended.is_some_and(|outage| outage.report == Report::AtRecovery) {
             self.log.warn(format!("reconnected to {}", exchange.origin));

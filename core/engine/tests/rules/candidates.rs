@@ -243,7 +243,11 @@ fn lost_candidate_is_tried_after_all_but_the_failed_ones() {
                 true => harness.advance(REQUEST_TIMEOUT),
                 false => harness.lose(second),
             }
-            for number in if times_out && was_lost { [3, 1, 2] } else { [3, 2, 1] } {
+            for number in if times_out && was_lost {
+                [3, 1, 2]
+            } else {
+                [3, 2, 1]
+            } {
                 let conn = next_at(harness, number);
                 harness.close(conn, refused());
             }

@@ -101,8 +101,21 @@ fn command_finds_the_leader_behind_servers_that_cannot_serve() {
     let dead = Node::Follower(Some("http://dead:1"));
     let silent = Node::Follower(Some("http://silent:1"));
     let misled = Node::Follower(Some(SEEDS[0]));
-    for first in [LEADERLESS, dead, silent, misled, Node::Follower(Some(SEEDS[1]))] {
-        for second in [LEADERLESS, dead, silent, misled, Node::Refusing, Node::Silent] {
+    for first in [
+        LEADERLESS,
+        dead,
+        silent,
+        misled,
+        Node::Follower(Some(SEEDS[1])),
+    ] {
+        for second in [
+            LEADERLESS,
+            dead,
+            silent,
+            misled,
+            Node::Refusing,
+            Node::Silent,
+        ] {
             let mut cluster = Cluster::new(&[first, second, Node::Leader]);
             let (call, ..) = cluster.harness.execute(CREATE);
             cluster.run(2900 * MS);
@@ -126,7 +139,10 @@ fn session_stays_on_each_server_and_logs_once() {
         assert_eq!(pair[1].1, SEEDS[(index + 1) % 3]);
     }
     let warnings = cluster.harness.warnings();
-    assert!(matches!(&warnings[..], [only] if only.contains("knows no leader")), "{warnings:?}");
+    assert!(
+        matches!(&warnings[..], [only] if only.contains("knows no leader")),
+        "{warnings:?}"
+    );
 }
 
 // rule: D-2

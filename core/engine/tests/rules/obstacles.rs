@@ -60,7 +60,7 @@ fn count_warnings(harness: &mut Harness, reason: &str) -> usize {
 // rule: D-4, F-8
 #[test]
 fn violation_that_ends_each_connection_is_named_and_logged_once() {
-    for time in [10 * SEC, RETRY_TIMEOUT] {
+    for (time, lifetime) in [(10 * SEC, MS), (10 * SEC, 2 * SEC), (RETRY_TIMEOUT, MS)] {
         let (mut harness, mut conn) = Harness::connected();
         let (producer, _) = harness.producer(conn);
         harness.frame(conn, b"no frame of the protocol");
@@ -76,17 +76,20 @@ fn violation_that_ends_each_connection_is_named_and_logged_once() {
         let end = harness.now + time;
         while harness.now < end {
             conn = harness.reconnected();
-            harness.advance(10 * MS);
+            harness.advance(lifetime);
             harness.frame(conn, b"no frame of the protocol");
         }
         calls.push(harness.open(Role::Consumer, "e"));
         conn = harness.reconnected();
         assert_all_name(&mut harness, calls, VIOLATION);
-        let warnings = harness.warnings();
-        assert!(matches!(&warnings[..1], [first] if first.contains(VIOLATION)));
-        assert!(!warnings[1..].iter().any(|text| text.starts_with("lost") || text.starts_with("reconnected")));
+        let mut warnings = harness.warnings();
+        warnings.retain(|text| !text.contains("has failed batches"));
+        assert!(
+            matches!(&warnings[..], [only] if only.contains(VIOLATION)),
+            "{warnings:?}"
+        );
 
-        harness.advance(SEC);
+        answer_restorations(&mut harness, conn, SEC, true);
         assert_eq!(count_warnings(&mut harness, "reconnected"), 1);
         let reader = harness.call(Call::NextEvent);
         assert!(!harness.time_out(reader).contains(VIOLATION));
@@ -116,7 +119,9 @@ fn answer_restorations(harness: &mut Harness, conn: ConnId, time: u64, has_room:
     for _ in 0..time / (100 * MS) {
         for message in harness.advance_collecting(conn, 100 * MS) {
             let body = match (message.request, has_room) {
-                (ClientRequest::OpenIngestorRequest(_), true) => producer_opened(ingestor("d", "i")),
+                (ClientRequest::OpenIngestorRequest(_), true) => {
+                    producer_opened(ingestor("d", "i"))
+                }
                 (ClientRequest::OpenEmitterRequest(_), true) => consumer_opened(emitter("d", "e")),
                 (ClientRequest::OpenIngestorRequest(_), false) => {
                     producer_refused(ProducerRefusal::NodeCapacityExhausted)
@@ -219,7 +224,11 @@ fn busy_server_is_named() {
         harness.execute(CREATE).0,
     ];
     for message in harness.all_sent(conn) {
-        harness.reply(conn, message.request_id, rejected(RequestRejection::ServerBusy));
+        harness.reply(
+            conn,
+            message.request_id,
+            rejected(RequestRejection::ServerBusy),
+        );
     }
     assert_all_name(&mut harness, calls, "the server is busy");
 }

@@ -295,13 +295,13 @@ fn flapping_server_does_not_starve_others() {
         let (conn, origin) = harness.reopened();
         dialed_origins.push(origin.clone());
         harness.greet(conn);
-        if origin == "http://b:2" {
+        if origin == "http://a:1" {
             break conn;
         }
         assert!(dialed_origins.len() < 4, "{dialed_origins:?}");
         harness.lose(conn);
     };
-    assert_eq!(dialed_origins, ["http://a:1", "http://b:2"]);
+    assert_eq!(dialed_origins, ["http://b:2", "http://a:1"]);
     let (id, _) = harness.expect_subscribe(conn);
     harness.reply(conn, id, opened("s", 2, numbers()));
 }

@@ -1191,13 +1191,13 @@ impl World {
     pub(crate) fn complete_command(&mut self) {
         let index = self.prepare(Kind::Command);
         let call = self.start(Action::Execute(index));
-        while self.host.waits(call) {
+        while self.waits(call) {
             self.until(self.now + SEC / 10);
         }
         let prepared = &self.host.prepared[index];
         assert!(prepared.outcome.is_some(), "{call:?} did not finish");
         let record = &self.cluster.records[&*prepared.reference];
-        assert_eq!(record.effects, u32::from(!record.failed()));
+        assert_eq!(record.effects, 1);
     }
 
     /// Retries every command until it has an outcome.

@@ -17,7 +17,9 @@ impl World {
         self.request_timeout = self.rng.within(3 * SEC, 10 * SEC);
         self.retry_timeout = 120 * SEC;
         self.engine = Engine::new(Config {
-            seeds: (0..nodes).map(|node| Origin::parse(&uri(node)).unwrap()).collect(),
+            seeds: (0..nodes)
+                .map(|node| Origin::parse(&uri(node)).unwrap())
+                .collect(),
             domain: Some("d0".into()),
             request_timeout: Duration::from_nanos(self.request_timeout),
             retry_timeout: Duration::from_nanos(self.retry_timeout),
