@@ -116,6 +116,7 @@ impl Commands {
                 self.on_clock_detached(cx, id, "the attachment ended with its session");
             }
             _ => {
+                self.search.cause = None;
                 if let Some(execution) = self.executions.get_mut(&id) {
                     execution.cause = Some((loss.kind, loss.reason.to_owned()));
                     execution.malformed = loss.malformed;
