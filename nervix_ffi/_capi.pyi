@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, tzinfo
-from typing import Any, Literal, TypeAlias, final
+from typing import Any, Literal, TypeAlias, TypeVar, final
 
 from nervix_ffi._ffi import CData
 
-#: A function, and an empty dict for its results.
+_Refusal = TypeVar("_Refusal")
+
+#: A function, and a dict for its results.
 _Memo: TypeAlias = tuple[Callable[[Any], object], dict[Any, Any]]
 
 @final
@@ -27,8 +29,8 @@ class Owner:
     def pointer(self) -> CData:
         """A new pointer that keeps the owner alive. It equals NULL if the owner is empty."""
 
-def bind(new: object, gc: object, append: int, position: int, advance: int, /) -> None:
-    """Pass ``ffi.new``, ``ffi.gc`` and the slots of three functions, before any other use."""
+def bind(new: object, gc: object, append: int, position: int, advance: int, convert: int, free_error: int, /) -> None:
+    """Pass ``ffi.new``, ``ffi.gc`` and the slots of five functions, before any other use."""
 
 def view(address: int, length: int, pointer: CData, /) -> memoryview:
     """Return a read-only view of memory, which keeps ``pointer`` alive."""
@@ -45,26 +47,34 @@ def new_row_iterator(address: int, pointer: CData, decode: object, /) -> Iterato
 def new_packer(
     fields: tuple[tuple[object, bool, bytes], ...],
     positions: _Memo,
+    key_checks: _Memo,
     layouts: _Memo,
     readers: _Memo,
-    helpers: tuple[object, object, type, type, datetime, timedelta],
+    as_dict: Callable[[Any], dict[Any, Any] | None],
+    refuse: Callable[[int, bytes], _Refusal],
+    times: tuple[type, type, datetime, timedelta],
+    converter_address: int,
     writer_address: int,
-    writer: CData | None,
+    owners: object,
     /,
 ) -> tuple[
-    Callable[[object], bytes | str | None],
-    Callable[[int, object], Literal[True] | bytes | str | None],
+    Callable[[object], bytes | _Refusal | None],
+    Callable[[int, object], Literal[True] | bytes | _Refusal | None],
 ]:
     """Return the functions ``pack`` and ``append`` of a RowPacker.
 
     Args:
         fields: The usual key of each field, whether it is nullable, and its ``packer_level``s.
         positions: From a key to the position of its field, or -1.
-        layouts: From the class of a row to the result of ``_plan_model``.
-        readers: From the class of a value to the result of ``find_reader``.
-        helpers: ``as_dict``, ``encode_row``, Timestamp, Duration, the epoch and ``timedelta()``.
+        key_checks: From all keys of a row to True, or their refusal.
+        layouts: From the class of a row to its ``_ModelPlan``.
+        readers: From the class of a value to the result of ``find_readers``.
+        as_dict: Reads a row that has no plan.
+        refuse: Returns the refusal of an encoded value, given the position of its field.
+        times: Timestamp, Duration, the epoch and ``timedelta()``.
+        converter_address: The native converter for values that need the conversion table.
         writer_address: The native writer that ``append`` writes to.
-        writer: Keeps it alive.
+        owners: Keeps both alive.
     """
 
 def split_cells(data: bytes | list[Any], offsets: bytes, decode: bool, /) -> list[Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sized
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
@@ -38,11 +38,25 @@ def convert_arrow(
     stream, _owner = export_stream(data)
     try:
         check(lib.nxx_batch_from_stream(schema._native, stream, *_encode(options), batch.address))
-    except DataError:
+    except DataError as error:
+        if error.row is None and not options.get("cast") and isinstance(data, Sized):
+            # The error may advise `cast`. A table can be read again, to see if that would work.
+            try:
+                convert_arrow(schema, data, {**options, "cast": True})
+            except DataError as refusal:
+                if refusal.row is not None:
+                    raise refusal from None
         raise
     except InvalidArgumentError as error:  # The stream is consumed, malformed or unsupported.
         raise DataError(str(error)) from None
     return batch.pointer
+
+
+def new_converter(schema: Schema, options: CoreOptions) -> CData:
+    """Return a native converter for the keys and values of rows."""
+    converter = Owner("nxx_converter", lib.nxx_converter_free)
+    check(lib.nxx_converter_new(schema._native, *_encode(options), converter.address))
+    return converter.pointer
 
 
 def convert_text(

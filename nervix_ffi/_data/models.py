@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 import sys
 import types
 from collections.abc import Callable, Mapping, Sequence
@@ -55,7 +56,9 @@ _CONSTRAINED = {
     "AwareDatetime": datetime,
     "PastDatetime": datetime,
     "FutureDatetime": datetime,
+    "FakeDatetime": datetime,  # freezegun puts it in the place of datetime.
 }
+_OLDEST_PYDANTIC = (2, 11)
 
 
 class Hint(NamedTuple):
@@ -115,8 +118,27 @@ def _computed_fields(model: Any) -> dict[str, Any]:
     return {name: decorator.info for name, decorator in computed.items()}
 
 
+def _check_pydantic(model: type) -> None:
+    """Refuse a model whose excluded fields and aliases we could overlook."""
+    packages = {str(base.__module__).partition(".")[0] for base in model.__mro__}
+    if hasattr(model, "__pydantic_validator__"):
+        version = getattr(sys.modules.get("pydantic"), "VERSION", "2")
+    elif hasattr(model, "__pydantic_model__") or (
+        "pydantic" in packages and hasattr(model, "__config__")
+    ):
+        version = "1"
+    else:
+        return
+    if tuple(map(int, re.findall(r"\d+", version)[:2])) < _OLDEST_PYDANTIC:
+        raise TypeError(
+            f"{model.__name__} is a model of pydantic {version}, which is too old; "
+            "use pydantic 2.11 or later, or dicts"
+        )
+
+
 @lru_cache(maxsize=256)
 def _attribute_names(model: Any) -> tuple[str, ...] | None:
+    _check_pydantic(model)
     if dataclasses.is_dataclass(model):
         return tuple(field.name for field in dataclasses.fields(model))
     if is_pydantic(model):
@@ -142,18 +164,32 @@ def find_layout(model: Any) -> Layout | None:
     return Layout(sent, exclude_if, hasattr(model, "__pydantic_extra__"), declared)
 
 
-def as_dict(row: Any) -> dict[Any, Any] | None:
-    """Return a row as a plain dict that shares its values, or None if it is not a row."""
+def is_row(item: object) -> bool:
+    """Return whether ``as_dict`` takes an item, without reading its values."""
+    model: Any = type(item)
+    return model is dict or find_layout(model) is not None or isinstance(item, Mapping)
+
+
+def as_dict(row: Any, is_ignored: Callable[[Any], bool] | None = None) -> dict[Any, Any] | None:
+    """Return a row as a plain dict that shares its values, or None if it is not a row.
+
+    Reading a value can run a query, so None takes the place of those that are ignored.
+    """
     model: Any = type(row)
     if model is dict:
         return row  # type: ignore[no-any-return]
     layout = find_layout(model)
     try:
         if layout is None:
-            return dict(row) if isinstance(row, Mapping) else None
-        values = {name: getattr(row, name) for name in layout.names}
+            if not isinstance(row, Mapping):
+                return None
+            if is_ignored is None or isinstance(row, dict):
+                return dict(row)
+            return {key: None if is_ignored(key) else row[key] for key in row}
+        ignored = set(filter(is_ignored, layout.names)) if is_ignored else ()
+        values = {name: None if name in ignored else getattr(row, name) for name in layout.names}
         for name, is_excluded in layout.exclude_if.items():
-            if is_excluded(values[name]):
+            if name not in ignored and is_excluded(values[name]):
                 del values[name]
     except END_OF_ITERATION as error:
         raise DataError(f"{model.__name__} raised {type(error).__name__}") from error

@@ -2,50 +2,61 @@
 
 from __future__ import annotations
 
-import re
+import json
 import struct
 import sys
 from collections.abc import Callable, Iterable
 from datetime import timedelta
-from functools import partial
-from typing import Any, TypeAlias
+from functools import lru_cache, partial
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from nervix_ffi._capi import new_packer
-from nervix_ffi._data.column import read_batch_column, to_dicts
 from nervix_ffi._data.column_types import column_type
-from nervix_ffi._data.convert import CoreOptions, convert_text
+from nervix_ffi._data.convert import CoreOptions, new_converter
 from nervix_ffi._data.fields import Level
-from nervix_ffi._data.models import as_dict, find_layout
-from nervix_ffi._data.rows import encode_row, find_reader
+from nervix_ffi._data.models import as_dict, find_layout, is_row
+from nervix_ffi._data.rows import READERS, model_tags, plain
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._native.library import CData, lib
-from nervix_ffi._native.marshal import BudgetError, check
+from nervix_ffi._native.library import CData, ffi, lib
+from nervix_ffi._native.marshal import NULL, BudgetError, call_with_outputs, check
 from nervix_ffi._native.owner import Owner, address_of
 from nervix_ffi._util.times import EPOCH_UTC, Duration, Timestamp
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
-#: An immutable copy of a row: packed, or in the ``rows`` format if it needs the conversion table.
-RowCopy: TypeAlias = bytes | str
 
-_HELPERS = (as_dict, encode_row, Timestamp, Duration, EPOCH_UTC, timedelta())
+class Refusal(NamedTuple):
+    """Why a row does not fit. It is raised later, when the row's number is known."""
+
+    kind: type[DataError]
+    reason: str
+    column: str | None
+
+    def to_error(self, row: int | None = None) -> DataError:
+        return self.kind(self.reason, row=row, column=self.column)
+
+
+#: An immutable copy of a row: packed, or else its refusal.
+RowCopy: TypeAlias = bytes | Refusal
+
+_TIMES = (Timestamp, Duration, EPOCH_UTC, timedelta())
 _TOO_LARGE = "the data is too large for one batch; send it in parts"
 
 
 class RowPacker:
     """Copies rows of one schema, and joins the copies into batches. Thread-safe.
 
-    ``packer.c`` packs a row whose values need no conversion. Every other row, and every error,
-    goes to the core's conversion table.
+    ``packer.c`` packs the values that need no conversion. It passes each other value to the core's
+    conversion table, which packs it or words the error.
 
     Attributes:
         pack: Returns the copy of a dict or a model, and None for anything else.
         append: Packs a row into the writer's batch with the given number, in one native step, and
-            returns True. If the row needs converting or that batch is closed, it acts as ``pack``.
+            returns True. If the row is refused or that batch is closed, it acts as ``pack``.
     """
 
     def __init__(self, schema: Schema, options: CoreOptions, writer: CData | None = None) -> None:
         self._schema = schema
-        self._options = options
+        converter = new_converter(schema, options)
         rename = options.get("rename") or {}
         fields = tuple(
             (
@@ -56,34 +67,39 @@ class RowPacker:
             )
             for field in schema.fields
         )
-        find_position = partial(_find_position, schema.names, rename)
+        own_keys = {field[0]: position for position, field in enumerate(fields)}
+        find_position = partial(_find_position, converter, own_keys)
+        check_keys = partial(_check_keys, converter)
+        read_row: Callable[[Any], dict[Any, Any] | None] = as_dict
+        if options.get("ignore_extra"):
+            is_ignored = lru_cache(maxsize=1024, typed=True)(lambda key: find_position(key) < 0)
+            read_row = partial(as_dict, is_ignored=is_ignored)
         self.pack, self.append = new_packer(
             fields,
             (find_position, {}),
-            (partial(_plan_model, find_position), {}),
-            (find_reader, {}),
-            _HELPERS,
+            (check_keys, {}),
+            (partial(_plan_model, find_position, check_keys), {}),
+            READERS,
+            read_row,
+            partial(_refuse_value, converter),
+            _TIMES,
+            address_of(converter),
             0 if writer is None else address_of(writer),
-            writer,
+            (converter, writer),
         )
 
     def pack_all(self, data: object) -> list[RowCopy]:
         """Copy the rows of an iterable, which may reuse one object for all of them."""
-        if (
-            isinstance(data, (str, bytes))
-            or not isinstance(data, Iterable)
-            or as_dict(data) is not None
-        ):
+        if isinstance(data, (str, bytes)) or not isinstance(data, Iterable) or is_row(data):
             raise TypeError(f"pass a list of rows or Arrow data, not {type(data).__name__}")
-        if type(data) is list:  # It can be read again, to find the error.
-            copies: list[Any] = list(map(self.pack, data))
-            if len(copies) == len(data) and all(copies):  # StopIteration would end `map` silently.
-                return copies
         rows: list[RowCopy] = []
+        pack = self.pack
         for item in data:
-            if (row := self.pack(item)) is None:
-                kind = type(item).__name__
-                raise TypeError(f"row {len(rows)} is of type {kind}, not a dict or model")
+            row = pack(item)
+            if type(row) is not bytes:
+                if row is None:
+                    raise not_a_row(item, f"row {len(rows)}")
+                return [*rows, row]  # `join` reports only the first refusal.
             rows.append(row)
         return rows
 
@@ -92,14 +108,8 @@ class RowPacker:
         try:
             packed = b"".join(rows)
         except TypeError:
-            packed = None
-        if packed is None:
-            lines = {number: row for number, row in enumerate(rows) if type(row) is str}
-            converted = self._convert(lines)
-            if len(lines) == len(rows):
-                return converted
-            repacked = dict(zip(lines, self._repack(converted, len(lines))))
-            packed = b"".join([repacked.get(number, row) for number, row in enumerate(rows)])
+            number = list(map(type, rows)).index(Refusal)
+            raise rows[number].to_error(number) from None
         batch = Owner("nx_batch", lib.nx_batch_release)
         arguments = self._schema._native, packed, len(packed), len(rows), batch.address
         try:
@@ -108,30 +118,18 @@ class RowPacker:
             raise BudgetError(_TOO_LARGE) from None
         return batch.pointer
 
-    def convert_row(self, line: str) -> bytes:
-        """Pack the copy of a row that needs the conversion table, or raise DataError."""
-        return self._repack(self._convert({None: line}), 1)[0]
 
-    def _convert(self, lines: dict[Any, str]) -> CData:
-        """Convert rows, which are keyed by the numbers that an error should report."""
-        # JSON would join two escaped surrogates into one character, but never two leading ones.
-        text = re.sub("[\udc00-\udfff]", "\ud800", "\n".join(lines.values()))
-        block = text.encode(errors="backslashreplace")
-        try:
-            return convert_text(self._schema, block, {**self._options, "format": "rows"})[0]
-        except DataError as error:
-            row = None if error.row is None else list(lines)[error.row]
-            raise type(error)(error.reason, row=row, column=error.column) from None
-
-    def _repack(self, batch: CData, count: int) -> list[bytes]:
-        fields = enumerate(self._schema.fields)
-        columns = [read_batch_column(batch, index, field, count) for index, field in fields]
-        # The rows now have the names of the fields.
-        packer = RowPacker(self._schema, {}) if self._options.get("rename") else self
-        rows: list[Any] = packer.pack_all(to_dicts(columns, count))
-        if str in map(type, rows):
-            raise BudgetError(_TOO_LARGE)
-        return rows
+def not_a_row(item: Any, subject: str = "the row") -> TypeError:
+    """Return the error for an item that ``pack`` does not take, with the way to convert it."""
+    kind = type(item)
+    message = f"{subject} is of type {kind.__name__}, not a dict or model"
+    if hasattr(kind, "_asdict"):
+        conversion = "row._asdict()"
+    elif hasattr(kind, "keys") and not hasattr(kind, "columns"):  # Not a table.
+        conversion = "dict(row)"
+    else:
+        return TypeError(message)
+    return TypeError(f"{message}; pass {conversion}, which keeps one column of each name")
 
 
 def _describe(level: Level, options: CoreOptions) -> bytes:
@@ -143,27 +141,64 @@ def _describe(level: Level, options: CoreOptions) -> bytes:
     return struct.pack("II", ord(kind.code), size)
 
 
+class _ModelPlan(NamedTuple):
+    """How ``packer.c`` reads the rows of one class.
+
+    Attributes:
+        names: The attributes that have a field, or None if ``as_dict`` must read each row.
+        positions: Their fields, as 32-bit numbers.
+        may_have_extra: Whether an instance may have values that the model does not declare.
+        tags: The tags of each value that is converted.
+    """
+
+    names: tuple[str, ...] | None
+    positions: bytes
+    may_have_extra: bool
+    tags: bytes
+
+
 def _plan_model(
-    find_position: Callable[[str], int], model: Any
-) -> tuple[tuple[str, ...], bytes, bool] | None:
-    """Add positions to a model's layout, if each attribute always goes to a field of its own."""
-    if (layout := find_layout(model)) is None or layout.exclude_if:
-        return None
-    names = layout.names
-    positions = [find_position(name) for name in names]
-    if -1 in positions or len(set(positions)) < len(names):
-        return None
-    return names, struct.pack(f"{len(names)}I", *positions), layout.may_have_extra
+    find_position: Callable[[str], int], check_keys: Callable[[Iterable[str]], object], model: Any
+) -> _ModelPlan:
+    layout = find_layout(model)
+    unplanned = _ModelPlan(None, b"", False, model_tags(model))
+    if layout is None or layout.exclude_if:
+        return unplanned
+    fields = {name: position for name in layout.names if (position := find_position(name)) >= 0}
+    if len(set(fields.values())) < len(layout.names) and check_keys(layout.names) is not True:
+        return unplanned
+    positions = struct.pack(f"{len(fields)}I", *fields.values())
+    return _ModelPlan(tuple(fields), positions, layout.may_have_extra, unplanned.tags)
 
 
-def _find_position(names: tuple[str, ...], rename: dict[str, str], key: str) -> int:
-    """Match a key that is a field's name, in any case. The conversion table matches the others."""
-    name = rename.get(key, key)
-    # A name that ends in a hash stands for one spelling of a key, and takes precedence.
-    if name not in names and not any(re.search("(?i)_[0-9a-f]{8}$", field) for field in names):
-        name = next((field for field in names if _is_same_ascii(field, name)), name)
-    return names.index(name) if name in names else -1
+def _key_name(key: object) -> bytes:
+    return str(plain(key)).encode(errors="backslashreplace")
 
 
-def _is_same_ascii(first: str, second: str) -> bool:
-    return (first + second).isascii() and first.lower() == second.lower()
+def _find_position(converter: CData, own_keys: dict[object, int], key: object) -> int:
+    """Return the position of a key's field, or -1."""
+    if type(key) is str and key in own_keys:
+        return own_keys[key]
+    name = _key_name(key)
+    found = call_with_outputs(lib.nxx_converter_field, converter, name, len(name), out="size_t")
+    return -1 if found is None else int(found[0])
+
+
+def _check_keys(converter: CData, keys: Iterable[object]) -> Literal[True] | Refusal:
+    names = json.dumps([_key_name(key).decode() for key in keys]).encode()
+    return _find_refusal(lib.nxx_converter_check_keys, converter, names, len(names)) or True
+
+
+def _refuse_value(converter: CData, position: int, value: bytes) -> Refusal:
+    arguments = converter, position, value, len(value), NULL, 0, ffi.new("size_t *")
+    refusal = _find_refusal(lib.nxx_converter_pack, *arguments)
+    assert refusal is not None, "the core has just refused this value"
+    return refusal
+
+
+def _find_refusal(function: Callable[..., CData], *arguments: object) -> Refusal | None:
+    try:
+        check(function(*arguments))
+    except DataError as error:
+        return Refusal(type(error), error.reason, error.column)
+    return None

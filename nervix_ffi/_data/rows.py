@@ -1,29 +1,46 @@
-"""Python values as the core's conversion table reads them: its ``rows`` format."""
+"""Python values as the core's conversion table reads them ("Host values" in its header)."""
 
 from __future__ import annotations
 
 import inspect
-import json
-import math
-import struct
 import sys
 from collections.abc import Callable
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
 from operator import attrgetter
 from types import NoneType
-from typing import Any
+from typing import Any, TypeAlias
 
-from nervix_ffi._data.models import as_dict, is_secret
+from nervix_ffi._data.models import as_dict, find_layout, is_secret
 from nervix_ffi._data.values import REDACTED
-from nervix_ffi._util.times import Duration, Timestamp, measure_time
+from nervix_ffi._util.times import Duration, Timestamp, date_ns, measure_time
+
+#: Tags, and the simpler value that they apply to. ``encoder.c`` continues with that value.
+Description: TypeAlias = tuple[bytes, object]
 
 _TIMES = {datetime, timedelta, date, Timestamp, Duration}
 _IMMUTABLE = {NoneType, bool, int, float, str, bytes, Decimal} | _TIMES
-_MAX_DEPTH = 64
-_encode_json = json.JSONEncoder(ensure_ascii=False).encode
+_TIME_TAGS = {
+    "timestamp": b"T",
+    "local_timestamp": b"L",
+    "date": b"A",
+    "time": b"C",
+    "duration": b"D",
+    "out_of_range": b"O",
+}
+#: IP addresses, paths and URLs, by package and name so that none is imported.
+_LOCATORS = {
+    *(("ipaddress", f"IPv{version}{kind}") for version in "46" for kind in ("Address", "Network")),
+    ("pathlib", "PurePath"),
+    ("pydantic", "AnyUrl"),
+    ("pydantic", "_BaseMultiHostUrl"),
+    ("pydantic_core", "Url"),
+    ("pydantic_core", "MultiHostUrl"),
+}
+_MISSING_VALUES = ("NaTType", "NAType")
+#: A broadcast numpy array can have any number of elements, in a few bytes.
+_MAX_ARRAY_SIZE = 1 << 24
 _BASE_VALUES: tuple[tuple[type, Callable[[Any], object]], ...] = (
     (str, str.__str__),
     (int, int.__int__),
@@ -46,9 +63,9 @@ def plain(value: Any) -> Any:
     for base, read in _BASE_VALUES:
         if issubclass(kind, base):
             return read(value)
-    if kind.__name__ in ("NaTType", "NAType"):
+    if kind.__name__ in _MISSING_VALUES:
         return None
-    if kind.__module__ != "numpy" or not hasattr(value, "dtype"):
+    if kind.__module__ != "numpy" or not hasattr(value, "dtype") or _is_huge_array(value):
         return value
     if value.dtype.kind not in "mM":
         return value.tolist()
@@ -64,54 +81,97 @@ def _unwrap(value: Any) -> Any:
     return uuid.__str__(value) if uuid and isinstance(value, uuid) else plain(value)
 
 
-@lru_cache(maxsize=256)
-def find_reader(kind: Any) -> Callable[[Any], Any] | None:
-    """Return the fastest ``_unwrap`` for a class, or None for UUID, which the packer formats."""
-    if kind is getattr(sys.modules.get("uuid"), "UUID", None):
-        return None
-    is_ordinary_enum = (
-        issubclass(kind, Enum)
-        and inspect.getattr_static(kind, "value") is vars(Enum)["value"]
-        and inspect.ismethoddescriptor(kind.__getattribute__)
-    )
-    return attrgetter("_value_") if is_ordinary_enum else _unwrap
+def _is_huge_array(value: Any) -> bool:
+    return type(value).__module__ == "numpy" and getattr(value, "size", 0) > _MAX_ARRAY_SIZE
 
 
-def encode_row(row: dict[Any, Any]) -> str:
-    """Return a row as one line. Surrogates stay as they are."""
-    return _encode_json({str(plain(key)): _tag(value) for key, value in row.copy().items()})
+def find_readers(kind: Any) -> tuple[Callable[[Any], Any] | bool, Callable[[Any], Description]]:
+    """Return the fastest equivalents of ``_unwrap`` and ``describe`` for a class.
 
-
-def _tag(value: Any, depth: int = 0) -> object:
-    """Encode a value. JSON has few types, so most become an object with a tag."""
-    if type(value) not in _IMMUTABLE:
-        value = _unwrap(value)
-    kind = type(value)
-    if value is None or kind is str or kind is bool:
-        return value
-    if kind is int or kind is Timestamp or kind is Duration:
-        if value.bit_length() > 2048:  # Python refuses to print very long integers.
-            return {"out_of_range": None}
-        return value if kind is int else {f"{kind.__name__.lower()}_ns": value}
-    if kind is float:
-        bits = struct.unpack("Q", struct.pack("d", value))[0]
-        return value if math.isfinite(value) else {"float": bits}
-    if kind is bytes:
-        return {"bytes": value.hex()}
+    The first is False if it would gain nothing, and True for UUID, which the packer formats.
+    """
+    uuid = getattr(sys.modules.get("uuid"), "UUID", ())
+    if kind is uuid:
+        return True, describe
+    if issubclass(kind, Enum):
+        has_own_value = inspect.getattr_static(kind, "value") is not vars(Enum)["value"]
+        is_ordinary = not has_own_value and inspect.ismethoddescriptor(kind.__getattribute__)
+        return attrgetter("_value_") if is_ordinary else _unwrap, describe
+    if issubclass(kind, uuid) or kind.__name__ in _MISSING_VALUES or kind.__module__ == "numpy":
+        return _unwrap, describe
+    if hasattr(kind, "get_secret_value"):
+        return False, _describe_secret
     if kind is Decimal:
-        if value.is_snan():
-            return {"out_of_range": None}
-        return {"decimal": str(value)} if value.is_finite() else _tag(float(value))
+        return False, _describe_decimal
+    if kind is date:
+        return False, _describe_date
+    if issubclass(kind, (date, timedelta)):
+        return False, _describe_time
+    if any(issubclass(kind, base) and kind is not base for base, _ in _BASE_VALUES):
+        return _unwrap, describe
+    return plain if kind is bytearray or kind is memoryview else False, describe
+
+
+#: ``find_readers`` and its results, which all packers share.
+READERS: tuple[Callable[[Any], object], dict[Any, Any]] = find_readers, {}
+
+
+def describe(value: Any) -> Description:
+    """Describe a value that ``encoder.c`` cannot encode as it is."""
+    kind = type(value)
+    if kind is str:
+        return b"G", None
+    if kind is int:  # Python refuses to print very long integers.
+        return (b"I", str(value)) if value.bit_length() <= 2048 else (b"O", None)
+    if kind is Timestamp or kind is Duration:
+        return b"N" if kind is Timestamp else b"E", int(value)
+    if kind is Decimal:
+        return _describe_decimal(value)
+    if kind is dict:
+        others = (type(key) for key in value.copy() if type(key) is not str)
+        return b"K", _name_class(next(others, object))
     if value is REDACTED:
-        return {"redacted": None}
-    if depth < _MAX_DEPTH:
-        if is_secret(value):
-            return {"secret": _tag(value.get_secret_value(), depth + 1)}
-        if getattr(kind, "__pydantic_root_model__", False):
-            return _tag(value.root, depth + 1)
-        if isinstance(value, (list, tuple)):
-            return [_tag(item, depth + 1) for item in value]
-        nested = as_dict(value)
-        if nested is not None and set(map(type, nested)) <= {str}:
-            return {"object": {key: _tag(item, depth + 1) for key, item in nested.items()}}
-    return dict([measure_time(value)])
+        return b"R", None
+    if type(unwrapped := _unwrap(value)) is not kind:
+        return b"", unwrapped
+    if is_secret(value):
+        return _describe_secret(value)
+    if getattr(kind, "__pydantic_root_model__", False):
+        return b"P", value.root
+    if isinstance(value, (list, tuple)):
+        return b"", list(value)
+    if (nested := as_dict(value)) is not None:
+        return b"" if find_layout(kind) is None else b"M" + model_tags(kind), nested
+    if any((str(base.__module__).partition(".")[0], base.__name__) in _LOCATORS for base in kind.__mro__):
+        return b"X", str(value)
+    return (b"Z", None) if _is_huge_array(value) else _describe_time(value)
+
+
+def model_tags(model: type) -> bytes:
+    """Return the tags of the values in a model."""
+    return b"P" if hasattr(model, "__pydantic_fields__") else b""
+
+
+def _describe_secret(value: Any) -> Description:
+    return b"S", value.get_secret_value()
+
+
+def _describe_decimal(value: Decimal) -> Description:
+    return b"F", str(value)
+
+
+def _describe_date(value: date) -> Description:
+    return b"A", date_ns(value)
+
+
+def _describe_time(value: object) -> Description:
+    name, nanoseconds = measure_time(value)
+    if name == "unsupported":
+        return b"U", _name_class(type(value))
+    return _TIME_TAGS[name], nanoseconds
+
+
+def _name_class(kind: type) -> str:
+    """Name a class with its package, which tells ``uuid_utils.UUID`` from the one that works."""
+    package = str(kind.__module__).partition(".")[0]
+    return kind.__name__ if package in ("builtins", "__main__") else f"{package}.{kind.__name__}"

@@ -11,6 +11,7 @@ from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.packer import not_a_row
 from nervix_ffi._load.batches import Batches, Splitter
 from nervix_ffi._load.tables import read_table
 from nervix_ffi._native.deadline import CancelToken, Deadline, _clock
@@ -168,7 +169,7 @@ class BatchReader:
                 row = self._splitter.packer.pack(item)
                 is_table = row is None
                 if is_table and not is_arrow(item):  # Its rows could not be numbered.
-                    raise TypeError(f"yield rows or tables, not {type(item).__name__}")
+                    raise not_a_row(item, "an item that is not a table")
                 self._items.append(item if is_table else row)
                 self._filled.set()
                 if is_table or len(self._items) >= MAX_BUFFERED_ROWS:

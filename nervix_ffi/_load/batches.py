@@ -12,8 +12,8 @@ from typing import Any
 
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.convert import CoreOptions, convert_arrow, convert_text, relocate
-from nervix_ffi._data.models import as_dict
-from nervix_ffi._data.packer import RowCopy, RowPacker
+from nervix_ffi._data.models import is_row
+from nervix_ffi._data.packer import RowCopy, RowPacker, not_a_row
 from nervix_ffi._data.pandas import is_frame, unwrap_frame
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options
@@ -67,7 +67,7 @@ def count_rows(source: Any, options: ReadOptions) -> int | None:
         in_memory = type(source).__name__ in ("Table", "RecordBatch", "DataFrame", "Batch")
         return len(source) if in_memory and isinstance(source, Sized) else None
     if isinstance(source, (list, tuple)):
-        counts = [count_rows(item, options) if as_dict(item) is None else 1 for item in source]
+        counts = [1 if is_row(item) else count_rows(item, options) for item in source]
         return None if None in counts else sum(filter(None, counts))
     if is_file(source) and "://" not in str(source):
         with suppress(OSError, ValueError, ImportError):  # Reading the source reports these.
@@ -137,7 +137,7 @@ class Splitter:
             yield from self._split_items(rows, counts_taken=False)
         elif (
             isinstance(source, bytes)
-            or as_dict(source) is not None
+            or is_row(source)
             or not isinstance(source, Iterable)
         ):
             raise TypeError(
@@ -194,8 +194,7 @@ class Splitter:
                 raise failure
             for item in others:
                 if not (is_file(item) or is_table(item)):
-                    kind = type(item).__name__
-                    raise TypeError(f"row {self.position} is of type {kind}, not a dict or model")
+                    raise not_a_row(item, f"row {self.position}")
                 if is_single_pass(item):
                     self._seen.add_iterator(item)
                 yield from self.split(item, is_whole_source=False)

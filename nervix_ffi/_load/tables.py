@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.arrow import import_pyarrow, is_arrow
-from nervix_ffi._data.models import as_dict
+from nervix_ffi._data.models import is_row
 from nervix_ffi._data.validation import check_sizes, empty_batch, validate_batches
 from nervix_ffi._load.parquet import ParquetReader, check_int96
 from nervix_ffi._load.paths import InputFile, StreamView
@@ -170,6 +170,6 @@ def read_cursor(cursor: Any, fetch: Callable[[], Any]) -> Iterator[object]:
             raise DataError("several columns have this name; rename them with AS", column=name)
     while rows:
         for row in rows:
-            is_named = not isinstance(row, (tuple, list)) and as_dict(row) is not None
+            is_named = not isinstance(row, (tuple, list)) and is_row(row)
             yield row if is_named else dict(zip(names, row, strict=True))
         rows = fetch()

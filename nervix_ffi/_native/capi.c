@@ -18,11 +18,14 @@ static struct {
   bool (**append)(const nxx_writer *, uint64_t, const uint8_t *, size_t);
   uint64_t (**position)(const nxx_subscription *);
   bool (**advance)(const nxx_subscription *, uint64_t, uint64_t);
+  nx_error *(**convert)(const nxx_converter *, size_t, const uint8_t *, size_t, uint8_t *, size_t,
+                        size_t *);
+  void (**free_error)(nx_error *);
 } core;
 
 /* Objects that live as long as the process. */
 static struct {
-  PyObject *integer, *half_bits, *extra, *out_suffix;
+  PyObject *integer, *half_bits, *extra, *out_suffix, *no_tags;
 } names;
 static PyObject *ffi_new, *ffi_gc, *memory_type, *rows_type;
 
@@ -34,15 +37,17 @@ static PyObject *ffi_new, *ffi_gc, *memory_type, *rows_type;
 static PyObject *capi_bind(PyObject *module, PyObject *arguments) {
   (void)module;
   PyObject *new_function, *gc_function;
-  unsigned long long append, position, advance;
-  if (!PyArg_ParseTuple(arguments, "OOKKK", &new_function, &gc_function, &append, &position,
-                        &advance))
+  unsigned long long append, position, advance, convert, free_error;
+  if (!PyArg_ParseTuple(arguments, "OOKKKKK", &new_function, &gc_function, &append, &position,
+                        &advance, &convert, &free_error))
     return NULL;
   ffi_new = Py_NewRef(new_function);
   ffi_gc = Py_NewRef(gc_function);
   core.append = (void *)(uintptr_t)append;
   core.position = (void *)(uintptr_t)position;
   core.advance = (void *)(uintptr_t)advance;
+  core.convert = (void *)(uintptr_t)convert;
+  core.free_error = (void *)(uintptr_t)free_error;
   return Py_NewRef(Py_None);
 }
 
@@ -69,6 +74,7 @@ PyMODINIT_FUNC PyInit__capi(void) {
               (names.half_bits = PyLong_FromLong(64)) &&
               (names.extra = PyUnicode_InternFromString("__pydantic_extra__")) &&
               (names.out_suffix = PyUnicode_FromString(" **")) &&
+              (names.no_tags = PyBytes_FromString("")) &&
               (memory_type = PyType_FromSpec(&memory_spec)) &&
               (rows_type = PyType_FromSpec(&rows_spec)) &&
               (owner_type = PyType_FromSpec(&owner_spec));

@@ -1,12 +1,16 @@
 /* Packs a row in the form that "Writers" in nervix_client_ext.h describes; see _data/packer.py.
- * It accepts only values that need no conversion, and hands any other row back to Python. */
+ * It packs a value that needs no conversion, and hands any other to the core's table. */
 
 enum { PACKER_STACK_BYTES = 512, PACKER_STACK_CELLS = 32, PACKER_MEMO_ITEMS = 1024 };
+
+/* Bounds the work for a list or a nested value, which can hold one part many times over. */
+enum { PACKER_VALUE_BYTES = 64 << 20 };
 
 /* A growing buffer. Each call has its own, because reading a value can run any Python code. */
 typedef struct {
   uint8_t *data;
   size_t length, capacity;
+  size_t field_start;
   uint8_t stack[PACKER_STACK_BYTES];
 } packer_buffer;
 
@@ -30,8 +34,9 @@ typedef struct {
 /* The arguments of new_packer, which _capi.pyi explains. It borrows from them. */
 typedef struct {
   const nxx_writer *writer;
-  packer_memo positions, layouts, readers;
-  PyObject *as_dict, *encode, *timestamp_type, *duration_type, *epoch, *zero_span;
+  const nxx_converter *converter;
+  packer_memo positions, key_checks, layouts, readers;
+  PyObject *as_dict, *refuse, *timestamp_type, *duration_type, *epoch, *zero_span;
   Py_ssize_t days, seconds, microseconds; /* Offsets in a timedelta. */
   Py_ssize_t field_count;
   packer_field fields[];
@@ -63,19 +68,45 @@ static PyObject *packer_recall(const packer_memo *memo, PyObject *key) {
   return result;
 }
 
+/* Returns what `find_readers` has for the class of a value. */
+static PyObject *packer_readers(const packer_memo *readers, PyObject *value) {
+  PyObject *kind = Py_NewRef((PyObject *)Py_TYPE(value));
+  PyObject *pair = packer_recall(readers, kind);
+  if (pair == NULL && PyErr_ExceptionMatches(PyExc_TypeError)) { /* The class has no hash. */
+    PyErr_Clear();
+    pair = PyObject_CallFunctionObjArgs(readers->function, kind, NULL);
+  }
+  Py_DECREF(kind);
+  return pair;
+}
+
+static inline void packer_start(packer_buffer *out) {
+  out->data = out->stack;
+  out->length = 0;
+  out->capacity = sizeof out->stack;
+}
+
+static inline void packer_free(packer_buffer *out) {
+  if (out->data != out->stack) PyMem_Free(out->data);
+}
+
 static int packer_grow(packer_buffer *out, size_t length) {
   size_t capacity = 2 * (out->length + length);
   uint8_t *data = length > UINT32_MAX ? NULL : (uint8_t *)PyMem_Malloc(capacity);
   if (data == NULL) return 0;
   memcpy(data, out->data, out->length);
-  if (out->data != out->stack) PyMem_Free(out->data);
+  packer_free(out);
   out->data = data;
   out->capacity = capacity;
   return 1;
 }
 
+static inline int packer_reserve(packer_buffer *out, size_t length) {
+  return length <= out->capacity - out->length || packer_grow(out, length);
+}
+
 static inline int packer_put(packer_buffer *out, const void *bytes, size_t length) {
-  if (length > out->capacity - out->length && !packer_grow(out, length)) return 0;
+  if (!packer_reserve(out, length)) return 0;
   memcpy(out->data + out->length, bytes, length); /* Little-endian, as the core. */
   out->length += length;
   return 1;
@@ -95,6 +126,8 @@ static inline int packer_count(packer_buffer *out, Py_ssize_t count) {
 static inline int packer_bytes(packer_buffer *out, const char *bytes, Py_ssize_t size) {
   return packer_count(out, size) && packer_put(out, bytes, (size_t)size);
 }
+
+#include "encoder.c"
 
 static int packer_integer(packer_buffer *out, PyObject *cell, int is_signed, size_t width) {
   uint64_t bits = is_signed ? (uint64_t)PyLong_AsLongLong(cell) : PyLong_AsUnsignedLongLong(cell);
@@ -176,7 +209,8 @@ static int packer_list(packer_buffer *out, PyObject *cell, const packer_level *l
   Py_ssize_t count = PyTuple_Size(items);
   int packed = level->code == 'v' ? packer_count(out, count) : count == (Py_ssize_t)level->size;
   for (Py_ssize_t index = 0; packed && index < count; index++)
-    packed = packer_cell(out, PyTuple_GetItem(items, index), level + 1, 0, plan);
+    packed = out->length - out->field_start <= PACKER_VALUE_BYTES &&
+             packer_cell(out, PyTuple_GetItem(items, index), level + 1, 0, plan);
   Py_DECREF(items);
   return packed;
 }
@@ -218,17 +252,18 @@ static inline int packer_exact(packer_buffer *out, PyObject *cell, const packer_
 /* Packs the plain value that a cell stands for, such as that of an Enum member. */
 static int packer_unwrap(packer_buffer *out, PyObject *cell, const packer_level *level,
                          int nullable, const packer_plan *plan) {
-  PyObject *reader = packer_recall(&plan->readers, (PyObject *)Py_TYPE(cell));
-  if (reader == NULL) return packer_decline(PyExc_TypeError); /* The class has no hash. */
-  int packed;
-  if (reader == Py_None) {
+  PyObject *readers = packer_readers(&plan->readers, cell);
+  if (readers == NULL) return 0;
+  PyObject *reader = PyTuple_GetItem(readers, 0);
+  int packed = 0;
+  if (reader == Py_True) {
     packed = level->code == 's' && (!nullable || packer_bits(out, 1, 1)) && packer_uuid(out, cell);
-  } else {
+  } else if (reader != Py_False) {
     PyObject *plain = PyObject_CallFunctionObjArgs(reader, cell, NULL);
     packed = plain != NULL && plain != cell && packer_exact(out, plain, level, nullable, plan);
     Py_XDECREF(plain);
   }
-  Py_DECREF(reader);
+  Py_DECREF(readers);
   return packed;
 }
 
@@ -240,34 +275,88 @@ static inline int packer_cell(packer_buffer *out, PyObject *cell, const packer_l
   return !PyErr_Occurred() && packer_unwrap(out, cell, level, nullable, plan);
 }
 
+/* The functions that take a field or a row return True if they packed it, and else a Refusal. */
+
+/* Has the core pack an encoded value. That keeps the GIL, which the core never takes. */
+static PyObject *packer_convert_encoded(packer_buffer *out, const packer_buffer *value,
+                                        Py_ssize_t index, const packer_plan *plan) {
+  size_t length = 2 * value->length; /* Usually enough, or else the core reports what is. */
+  do {
+    if (!packer_reserve(out, length)) return PyErr_NoMemory();
+    nx_error *error = (*core.convert)(plan->converter, (size_t)index, value->data, value->length,
+                                      out->data + out->length, out->capacity - out->length, &length);
+    if (error != NULL) {
+      (*core.free_error)(error); /* Python repeats the call, and so owns the error that it reads. */
+      return PyObject_CallFunction(plan->refuse, "ny#", index, value->data,
+                                   (Py_ssize_t)value->length);
+    }
+  } while (length > out->capacity - out->length);
+  out->length += length;
+  return Py_NewRef(Py_True);
+}
+
+static PyObject *packer_convert(packer_buffer *out, PyObject *cell, PyObject *tags,
+                                Py_ssize_t index, const packer_plan *plan) {
+  encoder value;
+  PyObject *result = NULL;
+  if (encoder_run(&value, tags, cell, &plan->readers))
+    result = packer_convert_encoded(out, &value.out, index, plan);
+  packer_free(&value.out);
+  return result;
+}
+
 /* `cells` has a reference to each field's value, or NULL. They are all taken before any is read,
- * because reading one may change the row. */
-static int packer_fields(packer_buffer *out, PyObject **cells, const packer_plan *plan) {
+ * because reading one may change the row. `tags` apply to each value that is converted. */
+static PyObject *packer_fields(packer_buffer *out, PyObject **cells, PyObject *tags,
+                               const packer_plan *plan) {
   for (Py_ssize_t index = 0; index < plan->field_count; index++) {
     const packer_field *field = &plan->fields[index];
     PyObject *cell = cells[index] == NULL ? Py_None : cells[index];
-    if (!packer_cell(out, cell, field->levels, field->nullable, plan)) return 0;
+    out->field_start = out->length;
+    if (packer_cell(out, cell, field->levels, field->nullable, plan)) continue;
+    if (PyErr_Occurred()) return NULL;
+    out->length = out->field_start;
+    PyObject *result = packer_convert(out, cell, tags, index, plan);
+    if (result != Py_True) return result;
+    Py_DECREF(result);
   }
-  return 1;
+  return Py_NewRef(Py_True);
 }
 
 static void packer_clear(PyObject **cells, const packer_plan *plan) {
   for (Py_ssize_t index = 0; index < plan->field_count; index++) Py_CLEAR(cells[index]);
 }
 
+/* Only strings are remembered: keys of other classes can be equal, but have different names. */
+static PyObject *packer_ask(const packer_memo *memo, PyObject *key, int is_text) {
+  if (is_text) return packer_recall(memo, key);
+  return PyObject_CallFunctionObjArgs(memo->function, key, NULL);
+}
+
 /* Returns the position of a key's field, or -1. Keys usually come in the order of the fields. */
 static Py_ssize_t packer_position(PyObject *key, Py_ssize_t likely, const packer_plan *plan) {
   if (likely < plan->field_count && plan->fields[likely].key == key) return likely;
-  if (!PyUnicode_CheckExact(key)) return -1;
-  PyObject *found = packer_recall(&plan->positions, key);
+  Py_INCREF(key);
+  PyObject *found = packer_ask(&plan->positions, key, PyUnicode_CheckExact(key));
   Py_ssize_t position = found == NULL ? -1 : PyLong_AsSsize_t(found);
   Py_XDECREF(found);
+  Py_DECREF(key);
   return position;
 }
 
-/* The functions that take a row return True if they packed it, and else what `encode` makes of its
- * values. They read no attribute twice. */
-static PyObject *packer_dict(packer_buffer *out, PyObject *row, PyObject **cells,
+/* Asks the core about a row in which some key has no field of its own. */
+static PyObject *packer_check_keys(PyObject *dict, const packer_plan *plan) {
+  PyObject *keys = PySequence_Tuple(dict);
+  if (keys == NULL) return NULL;
+  int is_text = 1;
+  for (Py_ssize_t index = PyTuple_Size(keys); is_text && index-- > 0;)
+    is_text = PyUnicode_CheckExact(PyTuple_GetItem(keys, index));
+  PyObject *result = packer_ask(&plan->key_checks, keys, is_text);
+  Py_DECREF(keys);
+  return result;
+}
+
+static PyObject *packer_dict(packer_buffer *out, PyObject *row, PyObject **cells, PyObject *tags,
                              const packer_plan *plan) {
 #ifdef Py_GIL_DISABLED /* PyDict_Next is not safe on a dict that another thread can change. */
   PyObject *dict = PyDict_Copy(row);
@@ -275,23 +364,30 @@ static PyObject *packer_dict(packer_buffer *out, PyObject *row, PyObject **cells
 #else
   PyObject *dict = Py_NewRef(row);
 #endif
-  PyObject *key, *value, *result = NULL;
-  Py_ssize_t cursor = 0, position = -1;
-  int matches = 1;
-  while (matches && PyDict_Next(dict, &cursor, &key, &value)) {
+  PyObject *key, *value, *result = Py_NewRef(Py_True);
+  Py_ssize_t cursor = 0, likely = 0;
+  int is_checked = 0;
+  while (result == Py_True && PyDict_Next(dict, &cursor, &key, &value)) {
     Py_INCREF(value);
-    position = packer_position(key, position + 1, plan);
-    matches = position >= 0 && cells[position] == NULL;
-    if (matches) cells[position] = value;
-    if (!matches) Py_DECREF(value);
-  }
-  if (matches && packer_fields(out, cells, plan)) {
-    result = Py_NewRef(Py_True);
-  } else if (!PyErr_Occurred()) {
-    result = PyObject_CallFunctionObjArgs(plan->encode, dict, NULL);
+    Py_ssize_t position = packer_position(key, likely, plan);
+    if (position >= 0 && cells[position] == NULL) {
+      cells[position] = value;
+      likely = position + 1;
+      continue;
+    }
+    if (PyErr_Occurred()) {
+      Py_CLEAR(result);
+    } else if (!is_checked) {
+      is_checked = 1;
+      Py_DECREF(result);
+      result = packer_check_keys(dict, plan);
+    }
+    Py_DECREF(value);
   }
   Py_DECREF(dict);
-  return result;
+  if (result != Py_True) return result;
+  Py_DECREF(result);
+  return packer_fields(out, cells, tags, plan);
 }
 
 static int packer_has_extra(PyObject *row) {
@@ -305,8 +401,9 @@ static int packer_has_extra(PyObject *row) {
 /* Returns NULL without an exception if `as_dict` must read the model. */
 static PyObject *packer_model(packer_buffer *out, PyObject *row, PyObject *layout, PyObject **cells,
                               const packer_plan *plan) {
-  if (PyTuple_GetItem(layout, 2) == Py_True && packer_has_extra(row)) return NULL;
   PyObject *keys = PyTuple_GetItem(layout, 0);
+  if (keys == Py_None || (PyTuple_GetItem(layout, 2) == Py_True && packer_has_extra(row)))
+    return NULL;
   const uint32_t *positions = (uint32_t *)(void *)PyBytes_AsString(PyTuple_GetItem(layout, 1));
   Py_ssize_t count = PyTuple_Size(keys);
   for (Py_ssize_t index = 0; index < count; index++) {
@@ -316,31 +413,26 @@ static PyObject *packer_model(packer_buffer *out, PyObject *row, PyObject *layou
     packer_decline(PyExc_StopAsyncIteration);
     return NULL;
   }
-  if (packer_fields(out, cells, plan)) return Py_NewRef(Py_True);
-  PyObject *values = PyErr_Occurred() ? NULL : PyDict_New();
-  for (Py_ssize_t index = 0; values != NULL && index < count; index++)
-    if (PyDict_SetItem(values, PyTuple_GetItem(keys, index), cells[positions[index]]) < 0)
-      Py_CLEAR(values);
-  if (values == NULL) return NULL;
-  PyObject *result = PyObject_CallFunctionObjArgs(plan->encode, values, NULL);
-  Py_DECREF(values);
-  return result;
+  return packer_fields(out, cells, PyTuple_GetItem(layout, 3), plan);
 }
 
-/* Also returns None, for anything that is not a row. */
+/* Also returns None, for anything that is not a row. It reads no attribute twice. */
 static PyObject *packer_row(packer_buffer *out, PyObject *row, PyObject **cells,
                             const packer_plan *plan) {
-  if (PyDict_CheckExact(row)) return packer_dict(out, row, cells, plan);
+  if (PyDict_CheckExact(row)) return packer_dict(out, row, cells, names.no_tags, plan);
   PyObject *layout = packer_recall(&plan->layouts, (PyObject *)Py_TYPE(row));
   if (layout == NULL) return NULL;
-  PyObject *result = layout == Py_None ? NULL : packer_model(out, row, layout, cells, plan);
+  PyObject *result = packer_model(out, row, layout, cells, plan);
+  if (result == NULL && !PyErr_Occurred()) {
+    packer_clear(cells, plan);
+    result = PyObject_CallFunctionObjArgs(plan->as_dict, row, NULL);
+    if (result != NULL && result != Py_None) {
+      PyObject *dict = result;
+      result = packer_dict(out, dict, cells, PyTuple_GetItem(layout, 3), plan);
+      Py_DECREF(dict);
+    }
+  }
   Py_DECREF(layout);
-  if (result != NULL || PyErr_Occurred()) return result;
-  packer_clear(cells, plan);
-  PyObject *dict = PyObject_CallFunctionObjArgs(plan->as_dict, row, NULL);
-  if (dict == NULL || dict == Py_None) return dict;
-  result = packer_dict(out, dict, cells, plan);
-  Py_DECREF(dict);
   return result;
 }
 
@@ -354,16 +446,14 @@ static PyObject *packer_run(PyObject *self, PyObject *row, const uint64_t *batch
   if (cells == NULL) return PyErr_NoMemory();
   memset(cells, 0, cells_size);
   packer_buffer out;
-  out.data = out.stack;
-  out.length = 0;
-  out.capacity = sizeof out.stack;
+  packer_start(&out);
   PyObject *result = packer_row(&out, row, cells, plan);
   packer_clear(cells, plan);
   if (result == Py_True && !(batch && (*core.append)(plan->writer, *batch, out.data, out.length))) {
     Py_DECREF(result);
     result = PyBytes_FromStringAndSize((char *)out.data, (Py_ssize_t)out.length);
   }
-  if (out.data != out.stack) PyMem_Free(out.data);
+  packer_free(&out);
   if (cells != stack) PyMem_Free(cells);
   return result;
 }
@@ -383,18 +473,20 @@ static PyMethodDef packer_append_def = {"append", (PyCFunction)(void (*)(void))p
 static PyObject *packer_new(PyObject *module, PyObject *arguments) {
   (void)module;
   packer_plan head;
-  PyObject *fields, *owner, *result = NULL;
-  unsigned long long address;
-  if (!PyArg_ParseTuple(arguments, "O!(OO)(OO)(OO)(OOOOOO)KO", &PyTuple_Type, &fields,
-                        &head.positions.function, &head.positions.results, &head.layouts.function,
+  PyObject *fields, *owners, *result = NULL;
+  unsigned long long converter, writer;
+  if (!PyArg_ParseTuple(arguments, "O!(OO)(OO)(OO)(OO)OO(OOOO)KKO", &PyTuple_Type, &fields,
+                        &head.positions.function, &head.positions.results,
+                        &head.key_checks.function, &head.key_checks.results, &head.layouts.function,
                         &head.layouts.results, &head.readers.function, &head.readers.results,
-                        &head.as_dict, &head.encode, &head.timestamp_type, &head.duration_type,
-                        &head.epoch, &head.zero_span, &address, &owner))
+                        &head.as_dict, &head.refuse, &head.timestamp_type, &head.duration_type,
+                        &head.epoch, &head.zero_span, &converter, &writer, &owners))
     return NULL;
   head.days = packer_member_offset(Py_TYPE(head.zero_span), "days");
   head.seconds = packer_member_offset(Py_TYPE(head.zero_span), "seconds");
   head.microseconds = packer_member_offset(Py_TYPE(head.zero_span), "microseconds");
-  head.writer = (const nxx_writer *)(uintptr_t)address;
+  head.converter = (const nxx_converter *)(uintptr_t)converter;
+  head.writer = (const nxx_writer *)(uintptr_t)writer;
   head.field_count = PyTuple_Size(fields);
   size_t size = sizeof head + (size_t)head.field_count * sizeof(packer_field);
   PyObject *self = Py_BuildValue("NO", PyBytes_FromStringAndSize(NULL, (Py_ssize_t)size), arguments);

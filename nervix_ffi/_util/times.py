@@ -10,6 +10,7 @@ from typing import Any, SupportsIndex, final, overload
 
 _EPOCH = datetime(1970, 1, 1)
 EPOCH_UTC = _EPOCH.replace(tzinfo=timezone.utc)
+_EPOCH_DAY = _EPOCH.toordinal()
 _MICROSECOND = timedelta(microseconds=1)
 _DAY_NS = 86_400 * 10**9
 
@@ -265,7 +266,7 @@ def _pydantic_schema(model: Any, standard: type) -> dict[str, Any]:
 
 
 def measure_time(value: Any) -> tuple[str, int]:
-    """Return the kind of a temporal value, as the core's ``rows`` format names it, and its ns.
+    """Return the kind of a temporal value, such as "local_timestamp", and its nanoseconds.
 
     Subclasses override attributes with other meanings, so only the base classes' methods are used.
     """
@@ -277,10 +278,9 @@ def measure_time(value: Any) -> tuple[str, int]:
         return "unsupported", 0
     if issubclass(kind, datetime):
         if issubclass(kind, getattr(pandas, "Timestamp", ())):  # Its range exceeds its base's.
-            name, nanoseconds = _measure_numpy(pandas.Timestamp.to_datetime64(value))
-            is_aware = name == "local_timestamp" and value.tzinfo is not None
-            return "timestamp" if is_aware else name, nanoseconds
-        nanoseconds = _date_ns(value) + _time_ns(datetime.time(value))
+            name = "local_timestamp" if value.tzinfo is None else "timestamp"
+            return _measure_pandas(name, pandas.Timestamp, value)
+        nanoseconds = date_ns(value) + _time_ns(datetime.time(value))
         nanoseconds += _below_microsecond(value, "nanosecond")
         offset = datetime.utcoffset(value)
         if offset is None:
@@ -288,10 +288,10 @@ def measure_time(value: Any) -> tuple[str, int]:
         return "timestamp", nanoseconds - _timedelta_ns(offset)
     if issubclass(kind, timedelta):
         if issubclass(kind, getattr(pandas, "Timedelta", ())):
-            return _measure_numpy(pandas.Timedelta.to_timedelta64(value))
+            return _measure_pandas("duration", pandas.Timedelta, value)
         return "duration", _timedelta_ns(value) + _below_microsecond(value, "nanoseconds")
     if issubclass(kind, date):
-        return "date", _date_ns(value)
+        return "date", date_ns(value)
     if issubclass(kind, time) and _TIME_ZONE(value) is None:
         return "time", _time_ns(value)
     if issubclass(kind, getattr(sys.modules.get("arrow"), "Arrow", ())):
@@ -308,8 +308,8 @@ def _timedelta_ns(span: timedelta) -> int:
     return timedelta.__floordiv__(span, _MICROSECOND) * 1000
 
 
-def _date_ns(day: date) -> int:
-    return (date.toordinal(day) - _EPOCH.toordinal()) * _DAY_NS
+def date_ns(day: date) -> int:
+    return (date.toordinal(day) - _EPOCH_DAY) * _DAY_NS
 
 
 def _time_ns(moment: time) -> int:
@@ -320,6 +320,13 @@ def _below_microsecond(value: object, attribute: str) -> int:
     """Return the last three digits. Some types count them alone, others the whole fraction."""
     nanoseconds = getattr(value, attribute, 0)
     return nanoseconds % 1000 if type(nanoseconds) is int else 0
+
+
+def _measure_pandas(name: str, base: Any, value: object) -> tuple[str, int]:
+    try:
+        return name, base.value.__get__(value)  # Nanoseconds, whatever its unit.
+    except OverflowError:
+        return "out_of_range", 0
 
 
 def _measure_numpy(value: Any) -> tuple[str, int]:

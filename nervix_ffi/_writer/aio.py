@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.packer import RowPacker
+from nervix_ffi._data.packer import Refusal, RowPacker, not_a_row
 from nervix_ffi._native import marshal, shutdown
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
@@ -144,13 +144,9 @@ class Writer(Uncopyable):
         if packed is True:
             return receipt  # type: ignore[return-value]
         if packed is None:
-            raise TypeError(f"a row must be a dict or a model, not {type(row).__name__}")
-        if isinstance(packed, str):
-            packed = self._packer.convert_row(packed)
-            if receipt is not None and lib.nxx_writer_append(
-                self._pointer, receipt._batch, packed, len(packed)
-            ):
-                return receipt
+            raise not_a_row(row)
+        if isinstance(packed, Refusal):
+            raise packed.to_error()
         return await self._write(packed, Deadline(timeout, cancel))
 
     async def poll(

@@ -1,4 +1,4 @@
-//! Exact conversion of Arrow data, CSV, JSON Lines and host rows to batches (B-13).
+//! Exact conversion of Arrow data, CSV, JSON Lines and host values (B-13).
 //!
 //! Every reader produces [`value::Value`]s, and [`column`] holds the one table that converts them
 //! to field types. Errors never contain a value, because it may be sensitive.
@@ -8,6 +8,7 @@ mod budget;
 mod column;
 mod csv;
 mod foreign;
+mod host;
 mod infer;
 mod json;
 mod names;
@@ -18,6 +19,7 @@ mod time;
 mod value;
 
 pub use arrow::{write_text, Conversion};
+pub use host::Converter;
 pub use infer::InferredColumn;
 pub use options::Options;
 pub use text::{infer_text, read_text, Consumed};

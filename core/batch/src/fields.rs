@@ -154,3 +154,11 @@ pub fn difference(expected: &[RowField], actual: &[RowField]) -> Option<String> 
     let (expected, actual) = (expected.len(), actual.len());
     (expected != actual).then(|| format!("there are {actual} fields, expected {expected}"))
 }
+
+/// Returns the type of a field's values, below all lists.
+pub(crate) fn innermost(field_type: &FieldType) -> Option<ScalarType> {
+    levels(field_type).find_map(|level| match &level.shape {
+        FieldTypeShape::ScalarFieldType(scalar) => Some(scalar.scalar),
+        _ => None,
+    })
+}

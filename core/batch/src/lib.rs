@@ -24,7 +24,8 @@ use std::fmt;
 pub use batch::{Batch, Varlen};
 pub use builder::Builder;
 pub use convert::{
-    infer_text, read_text, write_text, Consumed, Conversion, DataError, InferredColumn, Options,
+    infer_text, read_text, write_text, Consumed, Conversion, Converter, DataError, InferredColumn,
+    Options,
 };
 pub use fields::{difference, levels, width};
 pub use packed::RowFormat;

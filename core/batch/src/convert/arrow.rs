@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use arrow_data::transform::MutableArrayData;
 use arrow_data::ArrayData;
-use arrow_schema::{DataType, Field, Fields, TimeUnit};
-use nervix_wire::types::{RowField, RowSchema};
+use arrow_schema::{DataType, Field, Fields, IntervalUnit, TimeUnit};
+use nervix_wire::types::{FieldType, RowField, RowSchema};
 
 use super::budget::Budget;
-use super::column::ColumnBuilder;
+use super::column::{advise_column, ColumnBuilder};
 use super::foreign::{self, copy_size, unit_ns, MALFORMED};
 use super::names::Matcher;
 use super::options::Format;
 use super::value::Value;
 use super::{DataError, Options};
 use crate::batch::same_type;
-use crate::fields::{data_type, type_name, REDACTED};
+use crate::fields::{data_type, element, type_name, REDACTED};
 use crate::Batch;
 
 const UTC_NAMES: [&str; 4] = ["+00:00", "UTC", "Etc/UTC", "Z"];
@@ -58,8 +58,11 @@ impl<'a> Conversion<'a> {
             let actual = column.data_type();
             if !options.cast && !same_values(actual, &data_type(&field.field_type)?) {
                 let expected = type_name(&field.field_type);
-                let reason =
-                    format!("expected {expected}: got {actual}; convert it or pass cast=True");
+                let advice = match spells_uuids(column, field) {
+                    true => advise(&DataType::Utf8, &field.field_type, options),
+                    false => advise(actual, &field.field_type, options),
+                };
+                let reason = format!("expected {expected}: got {actual}; {advice}");
                 return Err(DataError::in_column(&field.name, reason));
             }
         }
@@ -135,9 +138,7 @@ impl<'a> Conversion<'a> {
                 continue;
             }
             let column = position.and_then(|position| self.source_fields.get(position));
-            let spell_uuids = column.and_then(|column| column.extension_type_name())
-                == Some("arrow.uuid")
-                && data_type(&field.field_type)? == DataType::Utf8;
+            let spell_uuids = column.is_some_and(|column| spells_uuids(column, field));
             let mut builder = ColumnBuilder::new(field, self.options, &budget);
             for chunk in chunks {
                 let array = position.and_then(|position| chunk.child_data().get(position));
@@ -241,7 +242,44 @@ fn whole_column(
     scaled.add_buffer(values.into()).build().ok()
 }
 
-/// Whether two types differ only in layout or encoding.
+/// Returns what to do about a column of another type. Its values have not been read.
+fn advise(actual: &DataType, expected: &FieldType, options: &Options) -> String {
+    use DataType as T;
+    let sample = match actual {
+        T::Dictionary(_, values) => return advise(values, expected, options),
+        T::RunEndEncoded(_, values) => return advise(values.data_type(), expected, options),
+        T::List(item)
+        | T::LargeList(item)
+        | T::ListView(item)
+        | T::LargeListView(item)
+        | T::FixedSizeList(item, _)
+        | T::Map(item, _) => match (element(expected), actual, data_type(expected)) {
+            (_, T::FixedSizeList(_, size), Ok(T::FixedSizeList(_, length))) if *size != length => {
+                return "the lists have the wrong length".to_owned()
+            }
+            (Some(element), ..) => return advise(item.data_type(), element, options),
+            (None, ..) => Value::List(Vec::new()),
+        },
+        T::Null => return "convert it or pass cast=True".to_owned(),
+        T::Boolean => Value::Bool(false),
+        T::Utf8 | T::LargeUtf8 | T::Utf8View => Value::String("".into()),
+        T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => {
+            Value::Bytes(Vec::new().into())
+        }
+        T::Timestamp(_, Some(_)) => Value::Timestamp(0),
+        T::Timestamp(_, None) => Value::LocalTimestamp(0),
+        T::Date32 | T::Date64 => Value::Date(0),
+        T::Time32(_) | T::Time64(_) => Value::Time(0),
+        T::Duration(_) | T::Interval(IntervalUnit::MonthDayNano) => Value::Duration(0),
+        T::Struct(_) => Value::Object(Vec::new()),
+        _ if actual.is_integer() || actual.is_floating() => Value::Int(0),
+        _ if actual.is_numeric() => Value::Decimal("0".into()),
+        _ => return "convert it".to_owned(),
+    };
+    advise_column(expected, &sample, options)
+}
+
+/// Whether a column needs no `cast`: its type differs only in layout, or is a float for F32.
 fn same_values(actual: &DataType, expected: &DataType) -> bool {
     use DataType as T;
     match (actual, expected) {
@@ -254,6 +292,7 @@ fn same_values(actual: &DataType, expected: &DataType) -> bool {
         (T::FixedSizeList(one, size), T::FixedSizeList(other, length)) => {
             size == length && same_values(one.data_type(), other.data_type())
         }
+        (T::Float16 | T::Float64, T::Float32) => true,
         (T::LargeUtf8 | T::Utf8View, T::Utf8) | (T::LargeBinary | T::BinaryView, T::Binary) => true,
         (T::Timestamp(TimeUnit::Nanosecond, Some(zone)), T::Timestamp(..)) => {
             UTC_NAMES.contains(&&**zone)
@@ -293,6 +332,11 @@ pub fn write_text(
         out.push('\n');
     }
     Ok(())
+}
+
+fn spells_uuids(column: &Field, field: &RowField) -> bool {
+    column.extension_type_name() == Some("arrow.uuid")
+        && data_type(&field.field_type) == Ok(DataType::Utf8)
 }
 
 fn spell_uuid(value: Value<'_>) -> Value<'_> {

@@ -8,7 +8,7 @@ use super::budget::{Budget, TOO_LARGE};
 use super::number::{self, Float, NOT_A_NUMBER, ROUNDED};
 use super::value::{decode_hex, parse_bool, Value};
 use super::{time, Converted, DataError, Options, OUT_OF_RANGE};
-use crate::fields::{data_type, element, type_name, width};
+use crate::fields::{data_type, element, innermost, type_name, width};
 
 /// Collects the values of one field. After an error it must be discarded.
 pub(super) struct ColumnBuilder<'a> {
@@ -80,17 +80,27 @@ impl<'a> ColumnBuilder<'a> {
         })
     }
 
-    /// Appends a host's value, which needs `cast` unless it has the field's own kind.
-    pub(super) fn push_host(&mut self, value: &Value<'_>) -> Result<(), DataError> {
-        self.push(value)?;
-        match self.level.needs_cast(value).filter(|_| !self.options.cast) {
-            Some(found) => Err(self.error(&format!("{found}; pass cast=True to convert it"))),
-            None => Ok(()),
+    /// Packs a host's value instead. It needs `cast` unless it has the field's own kind.
+    pub(super) fn pack(mut self, value: &Value<'_>) -> Result<Vec<u8>, DataError> {
+        if matches!(value, Value::Null) && self.field.nullable {
+            return Ok(vec![0]);
+        }
+        let pushed = self.level.push(value, self.options);
+        pushed.map_err(|reason| self.error(reason))?;
+        if let Some(found) = self.level.needs_cast(value).filter(|_| !self.options.cast) {
+            let advice = advise_cast(&self.field.field_type, found, self.options);
+            return Err(self.error(&format!("{}; {advice}", found.mismatch())));
+        }
+        let mut packed = Vec::with_capacity(self.level.values.len() + 1 + size_of::<u32>());
+        packed.extend(self.field.nullable.then_some(1));
+        match self.level.pack(0, &mut packed) {
+            Some(()) => Ok(packed),
+            None => Err(self.error(TOO_LARGE)),
         }
     }
 
     #[cold]
-    fn error(&self, reason: &str) -> DataError {
+    pub(super) fn error(&self, reason: &str) -> DataError {
         if reason == TOO_LARGE {
             return DataError::too_large(&self.field.name);
         }
@@ -103,6 +113,44 @@ impl<'a> ColumnBuilder<'a> {
         self.level
             .finish(self.nulls)
             .ok_or_else(|| DataError::too_large(name))
+    }
+}
+
+/// Returns the advice for a value that `cast` converts, with whatever that would assume or round.
+fn advise_cast(field_type: &FieldType, value: &Value<'_>, options: &Options) -> String {
+    let zone = match options.timezone {
+        Some(_) => "the given timezone",
+        None => "UTC",
+    };
+    match (innermost(field_type), value) {
+        (Some(ScalarType::Datetime), Value::LocalTimestamp(_)) => {
+            format!("set its zone; cast=True would assume {zone}")
+        }
+        (Some(ScalarType::Datetime), Value::Date(_)) => {
+            format!("pass a timestamp with a zone; cast=True would assume midnight in {zone}")
+        }
+        (Some(ScalarType::Datetime), Value::String(_)) => {
+            format!("convert it or pass cast=True, which assumes {zone} if the text has no zone")
+        }
+        (Some(ScalarType::F32 | ScalarType::F64), Value::String(_) | Value::Decimal(_)) => {
+            "convert it or pass cast=True, which stores the nearest float".to_owned()
+        }
+        _ => "convert it or pass cast=True".to_owned(),
+    }
+}
+
+/// Returns the advice for a column of another type, given a sample of that type's values.
+pub(super) fn advise_column(
+    field_type: &FieldType,
+    sample: &Value<'_>,
+    options: &Options,
+) -> String {
+    let budget = Budget::new(options);
+    match Level::new(field_type, &budget).push(sample, options) {
+        Err(reason) if reason == sample.mismatch() => "convert it".to_owned(),
+        // No one string stands for all text.
+        Err(reason) if !matches!(sample, Value::String(_)) => reason.to_owned(),
+        _ => advise_cast(field_type, sample, options),
     }
 }
 
@@ -196,8 +244,16 @@ impl<'a> Level<'a> {
             (ScalarType::String, Value::String(text) | Value::Text(text)) => {
                 self.push_bytes(text.as_bytes())?
             }
+            (ScalarType::String, Value::HostFloat(value)) if value.is_nan() => {
+                return Err(
+                    "NaN is not text; for a missing value pass None, or the DataFrame itself",
+                )
+            }
+            (ScalarType::String, Value::Decimal(text) | Value::Locator(text)) => {
+                self.push_bytes(text.as_bytes())?
+            }
             (ScalarType::String, _) => {
-                let mut text = String::new();
+                let mut text = String::with_capacity(64);
                 value.write_text(&mut text, self.budget.remaining())?;
                 self.push_bytes(text.as_bytes())?;
             }
@@ -259,19 +315,42 @@ impl<'a> Level<'a> {
         Ok(())
     }
 
-    /// Describes an accepted value if it is not of this type's own kind.
-    fn needs_cast(&self, value: &Value<'_>) -> Option<&'static str> {
+    /// Returns the part of an accepted value that is not of this type's own kind.
+    fn needs_cast<'v>(&self, value: &'v Value<'v>) -> Option<&'v Value<'v>> {
         match (self.scalar, value) {
             (None, Value::List(items)) => {
                 let elements = self.elements.as_ref()?;
                 items.iter().find_map(|item| elements.needs_cast(item))
             }
-            (_, Value::Null) | (Some(ScalarType::String), Value::String(_)) => None,
-            (Some(ScalarType::String), _) => Some(value.mismatch()),
-            (Some(ScalarType::F32 | ScalarType::F64), Value::HostFloat(_)) => None,
+            (Some(ScalarType::String), Value::String(_)) => None,
+            (Some(ScalarType::String), _) => Some(value),
+            (Some(ScalarType::F32 | ScalarType::F64), Value::F64(_) | Value::HostFloat(_)) => None,
             (_, Value::Int(_) | Value::Bool(_) | Value::Bytes(_)) => None,
             (_, Value::Timestamp(_) | Value::Duration(_)) => None,
-            _ => Some(value.mismatch()),
+            _ => Some(value),
+        }
+    }
+
+    /// Appends a cell in the form of a packed row.
+    fn pack(&self, index: usize, out: &mut Vec<u8>) -> Option<()> {
+        if let Some(width) = self.scalar.and_then(width) {
+            out.extend_from_slice(self.values.get(index * width..(index + 1) * width)?);
+            return Some(());
+        }
+        let mut range = match self.fixed_length {
+            Some(length) => index * length..(index + 1) * length,
+            None => {
+                let &[start, end] = self.offsets.get(index..)?.first_chunk()?;
+                out.extend((end - start).to_le_bytes());
+                start.to_usize()?..end.to_usize()?
+            }
+        };
+        match &self.elements {
+            Some(elements) => range.try_for_each(|index| elements.pack(index, out)),
+            None => self
+                .values
+                .get(range)
+                .map(|bytes| out.extend_from_slice(bytes)),
         }
     }
 
@@ -318,13 +397,7 @@ fn to_float<F: Float>(value: &Value<'_>) -> Converted<F> {
             _ => number::parse_float(&value.to_string()),
         },
         Value::F32(value) => Ok(F::nearest((*value).into())),
-        Value::F64(value) => {
-            let float = F::nearest(*value);
-            (float.into().to_bits() == value.to_bits())
-                .then_some(float)
-                .ok_or(ROUNDED)
-        }
-        Value::HostFloat(value) => {
+        Value::F64(value) | Value::HostFloat(value) => {
             let float = F::nearest(*value);
             (float.into().is_finite() == value.is_finite())
                 .then_some(float)

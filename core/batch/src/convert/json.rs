@@ -5,15 +5,12 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 use serde_core::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::value::{decode_hex, Value, UNSUPPORTED};
+use super::value::Value;
 use super::{Converted, DataError, MAX_CELLS, TOO_MANY_CELLS};
-use crate::fields::element;
 
-const MAX_DEPTH: usize = 64;
 const NOT_AN_OBJECT: &str = "the row is not a JSON object";
 
 #[derive(Default)]
@@ -231,71 +228,5 @@ pub(super) fn file_value(json: &str) -> Value<'_> {
         Some(b'"') => unquote(json).map_or_else(Value::Invalid, Value::Text),
         Some(b'[' | b'{') => Value::Json(json),
         _ => Value::Number(json),
-    }
-}
-
-/// Decodes valid JSON from a host, in which an object is a type tag with its payload.
-pub(super) fn host_value<'a>(json: &'a str, field: &RowField, depth: usize) -> Value<'a> {
-    let value = match file_value(json) {
-        _ if depth > MAX_DEPTH => None,
-        Value::Text(text) => Some(Value::String(text)),
-        Value::Number(text) if text.contains(['.', 'e', 'E']) => {
-            text.parse().ok().map(Value::HostFloat)
-        }
-        Value::Number(text) => Some(text.parse().map_or(Value::Number(text), Value::Int)),
-        Value::Json(text) if text.starts_with('{') => tagged_value(text, field, depth + 1),
-        Value::Json(text) => {
-            let mut items = Vec::new();
-            let parsed = for_each_item(text, |item| {
-                items.push(host_value(item, field, depth + 1));
-                Ok(())
-            });
-            parsed.ok().map(|()| Value::List(items))
-        }
-        other => Some(other),
-    };
-    value.unwrap_or(Value::Invalid(UNSUPPORTED))
-}
-
-fn tagged_value<'a>(json: &'a str, field: &RowField, depth: usize) -> Option<Value<'a>> {
-    let (tag, payload) = split_object(json).ok()?.pop()?;
-    Some(match &*tag {
-        "float" => Value::HostFloat(f64::from_bits(payload.parse().ok()?)),
-        "decimal" => Value::Decimal(unquote(payload).ok()?),
-        "bytes" => Value::Bytes(decode_hex(&unquote(payload).ok()?).ok()?.into()),
-        "timestamp_ns" | "duration_ns" if holds_integers(&field.field_type) => {
-            Value::Int(payload.parse().ok()?)
-        }
-        "timestamp" | "timestamp_ns" => Value::Timestamp(payload.parse().ok()?),
-        "local_timestamp" => Value::LocalTimestamp(payload.parse().ok()?),
-        "date" => Value::Date(payload.parse().ok()?),
-        "time" => Value::Time(payload.parse().ok()?),
-        "duration" | "duration_ns" => Value::Duration(payload.parse().ok()?),
-        "object" => {
-            let entries = split_object(payload).ok()?.into_iter();
-            Value::Object(
-                entries
-                    .map(|(key, item)| (key, host_value(item, field, depth)))
-                    .collect(),
-            )
-        }
-        "secret" if field.sensitive => host_value(payload, field, depth),
-        "secret" => Value::Invalid(
-            "the value is a secret, but the field is not SENSITIVE; mark the field, or send \
-             get_secret_value()",
-        ),
-        "redacted" => Value::Invalid("the value is redacted; replace it before sending the row"),
-        "out_of_range" => Value::Invalid(super::OUT_OF_RANGE),
-        _ => return None,
-    })
-}
-
-fn holds_integers(field_type: &FieldType) -> bool {
-    use ScalarType::{I16, I32, I64, I8, U16, U32, U64, U8};
-    match &field_type.shape {
-        FieldTypeShape::ScalarFieldType(scalar) => {
-            matches!(scalar.scalar, U8 | I8 | U16 | I16 | U32 | I32 | U64 | I64)
-        }
-        _ => element(field_type).is_some_and(holds_integers),
     }
 }

@@ -16,8 +16,6 @@ pub(super) enum Format {
     JsonLines,
     /// The text after the opening bracket of a JSON array of objects.
     JsonArray,
-    /// JSON Lines with tagged objects for the host's types that JSON lacks.
-    Rows,
 }
 
 /// The CSV quote character, or `None` if quotes are ordinary text.
@@ -103,7 +101,6 @@ impl Options {
                     "csv" => Format::Csv,
                     "jsonl" => Format::JsonLines,
                     "json_array" => Format::JsonArray,
-                    "rows" => Format::Rows,
                     _ => return None,
                 }
             }

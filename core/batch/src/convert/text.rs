@@ -59,7 +59,6 @@ pub fn read_text(
             .collect(),
         defaults: matcher.defaults()?,
         matcher,
-        format: options.format,
         positions: Vec::new(),
         keys: HashMap::new(),
     };
@@ -238,7 +237,6 @@ impl<'a> BlockReader<'a> {
 
 struct BatchSink<'a> {
     matcher: Matcher<'a>,
-    format: Format,
     columns: Vec<ColumnBuilder<'a>>,
     defaults: Vec<Value<'a>>,
     /// The CSV column of each field.
@@ -289,9 +287,6 @@ impl RowSink for BatchSink<'_> {
             matched = true;
             match self.columns.get_mut(index) {
                 Some(column) if column.len() > row => return Err(collision(&column.field.name)),
-                Some(column) if self.format == Format::Rows => {
-                    column.push_host(&json::host_value(text, column.field, 0))?
-                }
                 Some(column) => column.push(&json::file_value(text))?,
                 None => {}
             }

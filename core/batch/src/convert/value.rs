@@ -17,11 +17,13 @@ pub(super) enum Value<'a> {
     Int(i128),
     F32(f32),
     F64(f64),
-    /// A float of a host that has only one float type, so F32 fields may round it.
+    /// A float in a host's row, where NaN often stands for a missing value.
     HostFloat(f64),
     Decimal(Cow<'a, str>),
     /// A string in a typed source.
     String(Cow<'a, str>),
+    /// The text of an IP address, a path or a URL, which only STRING accepts.
+    Locator(Cow<'a, str>),
     /// A CSV cell or JSON string, which may spell any type.
     Text(Cow<'a, str>),
     /// A JSON number, as written.
@@ -54,6 +56,7 @@ impl Value<'_> {
             Self::F32(_) | Self::F64(_) | Self::HostFloat(_) => "got a float",
             Self::Decimal(_) => "got a decimal",
             Self::String(_) | Self::Text(_) => "got a string",
+            Self::Locator(_) => "got an IP address, a path or a URL",
             Self::Number(_) => "got a number",
             Self::Bytes(_) => "got bytes",
             Self::Timestamp(_) => "got a timestamp",
@@ -99,6 +102,7 @@ impl Value<'_> {
                 _ => write_debug(value, out),
             },
             Self::Decimal(text) | Self::String(text) | Self::Text(text) => out.push_str(text),
+            Self::Locator(text) => out.push_str(text),
             Self::Number(text) | Self::Json(text) => out.push_str(text),
             Self::Bytes(bytes) => {
                 let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
@@ -143,7 +147,9 @@ impl Value<'_> {
             return Err(TOO_LARGE);
         }
         let is_unquoted = match self {
-            Self::String(text) | Self::Text(text) => return write_json_string(text, out),
+            Self::String(text) | Self::Text(text) | Self::Locator(text) => {
+                return write_json_string(text, out)
+            }
             Self::F32(value) => value.is_finite(),
             Self::F64(value) | Self::HostFloat(value) => value.is_finite(),
             Self::Null | Self::Bool(_) | Self::Int(_) | Self::Decimal(_) | Self::Number(_) => true,
@@ -180,7 +186,11 @@ fn write_debug(value: &impl Debug, out: &mut String) {
 }
 
 fn write_json_string(text: &str, out: &mut String) -> Converted {
-    out.push_str(&serde_json::to_string(text).map_err(|_| UNSUPPORTED)?);
+    let needs_escape = |byte| matches!(byte, b'"' | b'\\' | ..b' ');
+    match text.bytes().any(needs_escape) {
+        true => out.push_str(&serde_json::to_string(text).map_err(|_| UNSUPPORTED)?),
+        false => out.extend(["\"", text, "\""]),
+    }
     Ok(())
 }
 

@@ -429,7 +429,7 @@ impl Harness<'_> {
                     "",
                     r#"{"cast":true}"#,
                     r#"{"format":"jsonl","ignore_extra":true}"#,
-                    r#"{"format":"rows","epoch_unit":"s","timezone":3600}"#,
+                    r#"{"format":"jsonl","cast":true,"epoch_unit":"s","timezone":3600}"#,
                     r#"{"partial":true,"null_values":[""],"max_rows":1}"#,
                 ]),
                 true,
@@ -438,6 +438,16 @@ impl Harness<'_> {
                 to_byte_strings(&[
                     "id,name\r\n1e2,\"a\"\"b\"\n,2024-01-31T09:30:00.5+01:00",
                     r#"{"id":1,"name":{"duration":-1},"x":[1.5,"PT1S"]}"#,
+                ]),
+                true,
+            ),
+            "keys" => (to_byte_strings(&[r#"["id"]"#, r#"["id","ID","x"]"#]), true),
+            // Host values: 7, [a decimal], and a model with a timestamp.
+            "value" => (
+                to_byte_strings(&[
+                    "i\x07\0\0\0\0\0\0\0",
+                    "[\x01\0\0\0\0\0\0\0Fs\x03\0\0\0\0\0\0\x001.5",
+                    "MP{\x01\0\0\0\0\0\0\0s\x01\0\0\0\0\0\0\0aTIs\x02\0\0\0\0\0\0\0-1",
                 ]),
                 true,
             ),

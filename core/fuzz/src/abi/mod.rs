@@ -433,6 +433,10 @@ impl<'n> Harness<'n> {
             );
             self.step("nxx_error_data", &[]);
             self.step("nxx_infer_columns", &[]);
+            self.step("nxx_converter_new", &[]);
+            self.step("nxx_converter_field", &[]);
+            self.step("nxx_converter_check_keys", &[]);
+            self.step("nxx_converter_pack", &[]);
             let in_column = |column| [("column", Override::Number(column))];
             self.step("nx_batch_varlen", &in_column(1));
             self.step("nx_batch_fixed", &in_column(2));
