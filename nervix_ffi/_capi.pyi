@@ -29,7 +29,16 @@ class Owner:
     def pointer(self) -> CData:
         """A new pointer that keeps the owner alive. It equals NULL if the owner is empty."""
 
-def bind(new: object, gc: object, append: int, position: int, advance: int, convert: int, free_error: int, /) -> None:
+def bind(
+    new: object,
+    gc: object,
+    append: int,
+    position: int,
+    advance: int,
+    convert: int,
+    free_error: int,
+    /,
+) -> None:
     """Pass ``ffi.new``, ``ffi.gc`` and the slots of five functions, before any other use."""
 
 def view(address: int, length: int, pointer: CData, /) -> memoryview:

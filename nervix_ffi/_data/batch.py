@@ -60,7 +60,7 @@ class Batch(ArrowRows, RowContainer):
         Args:
             schema: The fields of the batch.
             data: An Arrow table, a DataFrame, or rows as dicts or models.
-            cast: Convert columns of other types, if no value changes.
+            cast: Convert columns of other types. A time without a zone is read as UTC.
 
         Returns:
             A batch that any producer with the same fields accepts.
@@ -150,7 +150,8 @@ def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
     if arrow.is_arrow(source):
         pointer = convert_arrow(schema, source, options)
     else:
-        packer = RowPacker(schema, options)
+        if (packer := schema._packers.get(bool(cast))) is None:
+            packer = schema._packers[bool(cast)] = RowPacker(schema, options)
         pointer = packer.join(packer.pack_all(source))
     batch = Batch(schema, pointer)
     if not batch and not isinstance(data, Sized):

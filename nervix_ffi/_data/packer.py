@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from functools import lru_cache, partial
+from itertools import takewhile
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from nervix_ffi._capi import new_packer
@@ -25,11 +26,14 @@ from nervix_ffi.errors import DataError, InvalidArgumentError
 
 
 class Refusal(NamedTuple):
-    """Why a row does not fit. It is raised later, when the row's number is known."""
+    """Why a row does not fit. It is false, and is raised later, when the row's number is known."""
 
     kind: type[DataError]
     reason: str
     column: str | None
+
+    def __bool__(self) -> bool:
+        return False
 
     def to_error(self, row: int | None = None) -> DataError:
         return self.kind(self.reason, row=row, column=self.column)
@@ -55,7 +59,7 @@ class RowPacker:
     """
 
     def __init__(self, schema: Schema, options: CoreOptions, writer: CData | None = None) -> None:
-        self._schema = schema
+        self._native_schema = schema._native
         converter = new_converter(schema, options)
         rename = options.get("rename") or {}
         fields = tuple(
@@ -92,15 +96,17 @@ class RowPacker:
         """Copy the rows of an iterable, which may reuse one object for all of them."""
         if isinstance(data, (str, bytes)) or not isinstance(data, Iterable) or is_row(data):
             raise TypeError(f"pass a list of rows or Arrow data, not {type(data).__name__}")
-        rows: list[RowCopy] = []
-        pack = self.pack
-        for item in data:
-            row = pack(item)
-            if type(row) is not bytes:
-                if row is None:
-                    raise not_a_row(item, f"row {len(rows)}")
-                return [*rows, row]  # `join` reports only the first refusal.
+        rows: list[Any] = []
+        items: Iterable[object] = data
+        if type(data) is list:  # The row that stops this can be read again, to find the error.
+            rows += takewhile(bool, map(self.pack, data))
+            items = data[len(rows) :]
+        for item in items:
+            if (row := self.pack(item)) is None:
+                raise not_a_row(item, f"row {len(rows)}")
             rows.append(row)
+            if isinstance(row, Refusal):  # `join` reports only the first.
+                break
         return rows
 
     def join(self, rows: list[Any]) -> CData:
@@ -111,7 +117,7 @@ class RowPacker:
             number = list(map(type, rows)).index(Refusal)
             raise rows[number].to_error(number) from None
         batch = Owner("nx_batch", lib.nx_batch_release)
-        arguments = self._schema._native, packed, len(packed), len(rows), batch.address
+        arguments = self._native_schema, packed, len(packed), len(rows), batch.address
         try:
             check(lib.nxx_batch_from_packed(*arguments))
         except InvalidArgumentError:  # The rows are well-formed.
@@ -186,7 +192,8 @@ def _find_position(converter: CData, own_keys: dict[object, int], key: object) -
 
 def _check_keys(converter: CData, keys: Iterable[object]) -> Literal[True] | Refusal:
     names = json.dumps([_key_name(key).decode() for key in keys]).encode()
-    return _find_refusal(lib.nxx_converter_check_keys, converter, names, len(names)) or True
+    refusal = _find_refusal(lib.nxx_converter_check_keys, converter, names, len(names))
+    return True if refusal is None else refusal
 
 
 def _refuse_value(converter: CData, position: int, value: bytes) -> Refusal:

@@ -142,7 +142,10 @@ def describe(value: Any) -> Description:
         return b"", list(value)
     if (nested := as_dict(value)) is not None:
         return b"" if find_layout(kind) is None else b"M" + model_tags(kind), nested
-    if any((str(base.__module__).partition(".")[0], base.__name__) in _LOCATORS for base in kind.__mro__):
+    if any(
+        (str(base.__module__).partition(".")[0], base.__name__) in _LOCATORS
+        for base in kind.__mro__
+    ):
         return b"X", str(value)
     return (b"Z", None) if _is_huge_array(value) else _describe_time(value)
 

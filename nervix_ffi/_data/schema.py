@@ -75,6 +75,8 @@ class Schema:
         self.branch = branch
         #: The native handle for building batches. Set by ``own_schema``.
         self._native: CData = NULL
+        #: The packers of ``to_batch``, by its ``cast``. A new one costs more than a small batch.
+        self._packers: dict[bool, Any] = {}
 
     def __str__(self) -> str:
         return ", ".join(map(str, self.fields))

@@ -135,11 +135,7 @@ class Splitter:
         elif is_cursor(source):
             rows = read_cursor(source, partial(self._fetch, source))
             yield from self._split_items(rows, counts_taken=False)
-        elif (
-            isinstance(source, bytes)
-            or is_row(source)
-            or not isinstance(source, Iterable)
-        ):
+        elif isinstance(source, bytes) or is_row(source) or not isinstance(source, Iterable):
             raise TypeError(
                 f"load a path, a table or an iterable of rows, not {type(source).__name__}"
             )

@@ -41,7 +41,7 @@ static int encoder_tagged(encoder *self, PyObject *tags, PyObject *value,
 }
 
 static int encoder_describe(encoder *self, const encoder_path *path) {
-  PyObject *readers = packer_readers(self->readers, path->part);
+  PyObject *readers = packer_recall(self->readers, (PyObject *)Py_TYPE(path->part));
   if (readers == NULL) return 0;
   PyObject *pair = PyObject_CallFunctionObjArgs(PyTuple_GetItem(readers, 1), path->part, NULL);
   Py_DECREF(readers);

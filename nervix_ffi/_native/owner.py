@@ -35,7 +35,13 @@ def address_of(pointer: CData) -> int:
     return int(ffi.cast("uintptr_t", pointer))
 
 
-_CALLED = (b"nxx_writer_append", b"nxx_subscription_position", b"nxx_subscription_advance", b"nxx_converter_pack", b"nx_error_free",)
+_CALLED = (
+    b"nxx_writer_append",
+    b"nxx_subscription_position",
+    b"nxx_subscription_advance",
+    b"nxx_converter_pack",
+    b"nx_error_free",
+)
 bind(ffi.new, ffi.gc, *(address_of(compiled.nervix_slot(name)) for name in _CALLED))
 
 

@@ -68,18 +68,6 @@ static PyObject *packer_recall(const packer_memo *memo, PyObject *key) {
   return result;
 }
 
-/* Returns what `find_readers` has for the class of a value. */
-static PyObject *packer_readers(const packer_memo *readers, PyObject *value) {
-  PyObject *kind = Py_NewRef((PyObject *)Py_TYPE(value));
-  PyObject *pair = packer_recall(readers, kind);
-  if (pair == NULL && PyErr_ExceptionMatches(PyExc_TypeError)) { /* The class has no hash. */
-    PyErr_Clear();
-    pair = PyObject_CallFunctionObjArgs(readers->function, kind, NULL);
-  }
-  Py_DECREF(kind);
-  return pair;
-}
-
 static inline void packer_start(packer_buffer *out) {
   out->data = out->stack;
   out->length = 0;
@@ -252,7 +240,7 @@ static inline int packer_exact(packer_buffer *out, PyObject *cell, const packer_
 /* Packs the plain value that a cell stands for, such as that of an Enum member. */
 static int packer_unwrap(packer_buffer *out, PyObject *cell, const packer_level *level,
                          int nullable, const packer_plan *plan) {
-  PyObject *readers = packer_readers(&plan->readers, cell);
+  PyObject *readers = packer_recall(&plan->readers, (PyObject *)Py_TYPE(cell));
   if (readers == NULL) return 0;
   PyObject *reader = PyTuple_GetItem(readers, 0);
   int packed = 0;
@@ -283,8 +271,9 @@ static PyObject *packer_convert_encoded(packer_buffer *out, const packer_buffer 
   size_t length = 2 * value->length; /* Usually enough, or else the core reports what is. */
   do {
     if (!packer_reserve(out, length)) return PyErr_NoMemory();
+    size_t room = out->capacity - out->length;
     nx_error *error = (*core.convert)(plan->converter, (size_t)index, value->data, value->length,
-                                      out->data + out->length, out->capacity - out->length, &length);
+                                      out->data + out->length, room, &length);
     if (error != NULL) {
       (*core.free_error)(error); /* Python repeats the call, and so owns the error that it reads. */
       return PyObject_CallFunction(plan->refuse, "ny#", index, value->data,

@@ -87,7 +87,7 @@ class Producer(Endpoint):
             data: An Arrow table, a DataFrame, a Batch, or one dict per row. It is copied. To retry
                 with data that can be read only once, convert it with ``batch`` first. Bytes are
                 sent unchanged as an Arrow IPC stream of one batch, which the server validates.
-            cast: Convert columns of other types, if no value changes.
+            cast: Convert columns of other types. A time without a zone is read as UTC.
             timeout: Seconds to wait for credit. None waits as long as the backpressure lasts.
             cancel: A token that ends the wait.
 
@@ -116,7 +116,7 @@ class Producer(Endpoint):
 
         Args:
             data: Anything that ``submit`` accepts. For more than one batch, use ``load``.
-            cast: Convert columns of other types, if no value changes.
+            cast: Convert columns of other types. A time without a zone is read as UTC.
             check: If false, return a failed outcome instead of raising BatchFailed.
             timeout: Seconds to wait for credit and for the outcome. None waits forever.
             cancel: A token that ends the wait. It does not recall a batch that was sent.
@@ -154,7 +154,7 @@ class Producer(Endpoint):
             buffer_batches: How many batches can wait to be sent, or to be passed to
                 ``on_failure``, before ``write`` waits. Only the callback's rows can exceed it.
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
-            cast: Convert values of other types, if no value changes.
+            cast: Convert values of other types. A time without a zone is read as UTC.
             on_failure: Called with the rows of each batch that was not completed, inside a later
                 call of the writer or producer, or on the event loop. They are never resent (Client
                 manual, P-5). Without it, or if it raises, ``flush`` and ``close`` raise
@@ -226,7 +226,7 @@ class Producer(Endpoint):
                 repeat their effects (Client manual, P-5). A range with ``outcome.malformed`` is
                 never resent, and fails again (T-6).
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
-            cast: Convert columns of other types, if no value changes.
+            cast: Convert columns of other types. A time without a zone is read as UTC.
             check: If false, return the result instead of raising BatchFailed.
             progress: Called as ``progress(done, total)`` when batches finish. ``done`` counts the
                 leading rows that were skipped or completed, so ``skip=done`` loses no row.
@@ -288,7 +288,7 @@ class Producer(Endpoint):
         Args:
             source: Anything that ``load`` accepts. An iterator or a pipe is consumed.
             skip: The number of rows to leave out at the start of the source.
-            cast: Convert columns of other types, if no value changes.
+            cast: Convert columns of other types. A time without a zone is read as UTC.
             progress: Called as ``progress(done, total)``, as in ``load``.
             timeout: Seconds for the whole source. None waits forever.
             cancel: A token that ends the call.
@@ -312,7 +312,7 @@ class Producer(Endpoint):
 
         Args:
             data: An Arrow table, a DataFrame, or one dict per row. Columns are matched by name.
-            cast: Convert columns of other types, if no value changes.
+            cast: Convert columns of other types. A time without a zone is read as UTC.
 
         Returns:
             An immutable batch that can be submitted any number of times.

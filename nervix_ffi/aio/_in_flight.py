@@ -109,7 +109,7 @@ class InFlight(Uncopyable, Generic[Tag]):
         Args:
             data: Anything that ``Producer.submit`` accepts.
             tag: Any object. It is returned with the outcome, and need not be unique.
-            cast: Convert columns of other types, if no value changes.
+            cast: Convert columns of other types. A time without a zone is read as UTC.
             timeout: Seconds to wait for credit. None waits as long as the backpressure lasts.
             cancel: A token that ends the wait.
 

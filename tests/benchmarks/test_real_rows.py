@@ -6,10 +6,13 @@ import dataclasses
 import enum
 import gc
 import uuid
-from datetime import datetime, timedelta, timezone
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from functools import partial
 
 import confluent_kafka
 import orjson
+import pandas as pd
 import pydantic
 import pytest
 
@@ -17,7 +20,8 @@ from tests.benchmarks.support import graph, script_server, timed
 from tests.support import TIMEOUT_S, node_with
 
 FIELDS = (
-    "id STRING, at DATETIME, n I64, score F64, page STRING, who STRING OPTIONAL, tags VEC<STRING>"
+    "id STRING, at DATETIME, n I64, score F64, page STRING, who STRING OPTIONAL SENSITIVE, "
+    "tags VEC<STRING>"
 )
 COUNT = 20_000
 
@@ -100,8 +104,41 @@ WRITES = {
 def test_write(compare, producer, rows, form):
     create, goal = WRITES[form]
     items = [create(**row) for row in rows]
-    encode = Model.model_dump_json if create is Model else orjson.dumps
+    if create is Model:
+        compare_writes(
+            compare, producer, form, items, goal, Model.model_dump_json, "model_dump_json"
+        )
+    else:
+        compare_writes(compare, producer, form, items, goal, orjson.dumps)
 
+
+#: The changed value of row n, how the peer encodes it, and the goal.
+CONVERTED = {
+    "a Decimal": (lambda n: {"page": Decimal(n).scaleb(-2)}, str, 0.5),
+    "a SecretStr": (
+        lambda n: {"who": pydantic.SecretStr(str(n))},
+        pydantic.SecretStr.get_secret_value,
+        0.5,
+    ),
+    "a date": (lambda n: {"at": date.fromordinal(730_000 + n)}, None, 0.5),
+    "a pandas Timestamp": (
+        lambda n: {"at": pd.Timestamp(n, unit="s", tz="UTC")},
+        pd.Timestamp.isoformat,
+        0.5,
+    ),
+    "a nested dict": (lambda n: {"page": {"name": "lamp", "size": n}}, None, 0.2),
+}
+
+
+@pytest.mark.parametrize("value", CONVERTED)
+def test_write_converted(compare, producer, rows, value):
+    change, default, goal = CONVERTED[value]
+    items = [row | change(row["n"]) for row in rows]
+    encode = orjson.dumps if default is None else partial(orjson.dumps, default=default)
+    compare_writes(compare, producer, f"a dict with {value}", items, goal, encode, cast=True)
+
+
+def compare_writes(compare, producer, form, items, goal, encode, encoder="orjson", cast=False):
     def ours():
         for item in items:
             writer.write(item)
@@ -112,14 +149,14 @@ def test_write(compare, producer, rows, form):
             kafka.produce("visits", encode(item))
         assert kafka.flush(TIMEOUT_S) == 0
 
-    with script_server("kafka_mock") as port, producer.writer() as writer:
+    with script_server("kafka_mock") as port, producer.writer(cast=cast) as writer:
         kafka = confluent_kafka.Producer(
             {"bootstrap.servers": f"127.0.0.1:{port}", "acks": "all", "log_level": 0}
         )
         compare(
             f"real rows: write {form}",
             per_row(ours),
-            f"confluent-kafka with {'model_dump_json' if create is Model else 'orjson'}",
+            f"confluent-kafka with {encoder}",
             per_row(theirs),
             goal=f"speed ≥ {goal}",
         )

@@ -72,7 +72,7 @@ def columns(schema: Schema, rows: list[Any], cast: bool = False) -> list[list[An
 def test_values_round_trip(case: tuple[Schema, list[dict[str, Any]]]) -> None:
     schema, rows = case
     assert columns(schema, rows) == [[row[field.name] for row in rows] for field in schema.fields]
-    # Other spellings of the keys take the path through the conversion table.
+    # Other spellings of the keys are matched by the core.
     renamed = [{f"{name} ": value for name, value in row.items()} for row in rows]
     assert columns(schema, renamed) == columns(schema, rows)
 

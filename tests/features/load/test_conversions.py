@@ -187,7 +187,7 @@ def test_other_types_need_cast(kind: str, value: object) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "good", "bad"), [("F32", 0.5, 0.1), ("I64", 1, None), ("VEC<I64>", [1], [None])]
+    ("kind", "good", "bad"), [("F32", 0.5, 1e39), ("I64", 1, None), ("VEC<I64>", [1], [None])]
 )
 def test_error_rows_count_across_chunks(kind: str, good: object, bad: object) -> None:
     table = pa.table({"n": pa.chunked_array([[good] * 2, [good, bad]])})

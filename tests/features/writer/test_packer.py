@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import gc
+import json
 import sys
 import threading
 import tracemalloc
@@ -12,24 +13,30 @@ import uuid
 from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from functools import cache, partial
+from ipaddress import ip_address, ip_interface
 from itertools import count, islice
+from pathlib import PurePosixPath
+from types import MappingProxyType
 from typing import Any, NamedTuple
+from unittest import mock
 from zoneinfo import ZoneInfo
 
 import numpy as np
+import pandas as pd
+import pendulum
+import pyarrow as pa
 import pydantic
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from nervix_ffi import Batch, Duration, Schema, Timestamp, errors
+from nervix_ffi import REDACTED, Batch, Duration, Schema, Timestamp, errors
 from nervix_ffi._data.convert import infer_columns
-from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.packer import RowPacker
-from nervix_ffi._data.rows import encode_row
+from nervix_ffi._data.rows import describe, find_readers, model_tags
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S
@@ -122,25 +129,45 @@ STRINGS = (
 ZONES = st.sampled_from(
     [None, timezone.utc, timezone(timedelta(hours=-3)), ZoneInfo("Europe/Dublin"), Summer()]
 )
+NANOSECONDS = st.integers(-(2**63) + 1, 2**63 - 1)
+UNITS = st.sampled_from(["s", "us", "ns"])
+PANDAS_TIMES = st.builds(
+    lambda count, unit, zone: pd.Timestamp(np.datetime64(count, unit), tz=zone),
+    st.integers(-(2**34), 2**34),
+    UNITS,
+    st.sampled_from([None, "UTC"]),
+) | NANOSECONDS.map(partial(pd.Timestamp, tz="UTC"))
+LOCATORS = st.ip_addresses() | st.sampled_from(
+    [PurePosixPath("/a b"), ip_interface("10.0.0.1/8"), pydantic.HttpUrl("https://a.example")]
+)
+NESTED = st.recursive(
+    st.none() | st.booleans() | INTEGERS | FLOATS | STRINGS | st.decimals() | st.dates() | LOCATORS,
+    lambda parts: st.lists(parts, max_size=2) | st.dictionaries(STRINGS, parts, max_size=2),
+    max_leaves=4,
+)
 TIMES = (
     st.datetimes(timezones=ZONES)
     | st.datetimes(datetime(1677, 9, 19), datetime(1677, 9, 25), timezones=ZONES)
     | st.datetimes(datetime(2262, 4, 8), datetime(2262, 4, 14), timezones=ZONES)
     | INTEGERS.map(Timestamp)
+    | st.dates()
+    | PANDAS_TIMES
 )
 SPANS = (
     st.timedeltas()
     | st.timedeltas(timedelta(-106_753), timedelta(106_753))
     | INTEGERS.map(Duration)
+    | st.times()
+    | NANOSECONDS.map(pd.Timedelta)
 )
 
 #: The values that come close to fitting each type.
 VALUES = {
     **{f"{sign}{bits}": INTEGERS for sign in "UI" for bits in (8, 16, 32, 64)},
     "F32": FLOATS,
-    "F64": FLOATS,
+    "F64": FLOATS | st.decimals(),
     "BOOL": st.booleans(),
-    "STRING": STRINGS,
+    "STRING": STRINGS | NESTED,
     "BYTES": st.binary(max_size=3),
     "DATETIME": TIMES,
     "DURATION": SPANS,
@@ -148,6 +175,8 @@ VALUES = {
     "VEC<DATETIME>": st.lists(TIMES, max_size=2).map(tuple),
     "ARRAY<BOOL, 2>": st.lists(st.booleans(), max_size=3),
     "VEC<ARRAY<F32, 1>>": st.lists(st.lists(FLOATS, min_size=1, max_size=2), max_size=2),
+    "STRING SENSITIVE": st.text(max_size=3).map(pydantic.SecretStr) | STRINGS,
+    "BYTES SENSITIVE": st.binary(max_size=3).map(pydantic.SecretBytes),
 }
 ODDITIES = [
     *(None, [None], "7", bytearray(b"a"), Decimal(7), Decimal("sNaN"), pydantic.SecretStr("a")),
@@ -156,6 +185,10 @@ ODDITIES = [
     *(liar(int, 7), liar(float, 0.5), liar(bytes, b"ab"), liar(uuid.UUID, int=7)),
     *(liar(list, [True, False]), liar(tuple, "ab"), liar(timedelta, 1)),
     liar(datetime, 2025, 1, 1, tzinfo=timezone.utc),
+    *(date(2025, 1, 1), liar(date, 2025, 1, 1), liar(Decimal, "1.50"), float("nan"), 2**200),
+    *(pd.Timestamp(NOON), pd.NaT, pendulum.instance(NOON), ip_address("::1"), {1}),
+    *({"a": [Decimal(1)]}, {1: 2}, MappingProxyType({"a": 1}), pydantic.RootModel[int](1)),
+    dataclasses.make_dataclass("Inner", ["a"])(1),
 ]
 ANYTHING = st.one_of(*VALUES.values()) | st.sampled_from(ODDITIES)
 CELLS = st.one_of(
@@ -212,7 +245,7 @@ ROWS = st.builds(lambda row, form: find_forms(tuple(row))[form](**row), DICTS, s
 @pytest.fixture(scope="module")
 def endpoints():
     graph = f"""
-        CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA row ({FIELDS});
+        CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA row ({SCHEMA});
         CREATE RELAY rows SCHEMA row UNBRANCHED; {ingestor("quick", "rows")} START;
     """
     with (
@@ -233,8 +266,15 @@ def refusal_of(function, row):
 
 
 def by_table(row, options, schema=SCHEMA):
-    """Convert a row without the packer."""
-    return Batch(schema, RowPacker(schema, options).join([encode_row(as_dict(row))])).rows()
+    """Convert a row with a packer that knows no field type, model or class of value."""
+    with mock.patch.multiple(
+        "nervix_ffi._data.packer",
+        _describe=lambda *_: bytes(8),
+        _plan_model=lambda *arguments: (None, b"", False, model_tags(arguments[-1])),
+        READERS=(lambda _: (False, describe), {}),
+    ):
+        packer = RowPacker(schema, options)
+    return Batch(schema, packer.join(packer.pack_all([row]))).rows()
 
 
 def assert_agrees(rows, options, schema=SCHEMA):
@@ -276,7 +316,53 @@ def test_odd_values_agree_in_every_field(cast):
 def test_common_values_need_no_conversion(form):
     row = {"id": Size.LARGE, "F0": 1, "f11": uuid.uuid4(), "f13": NOON.replace(tzinfo=Summer())}
     row |= {"f14": timedelta(-1), "f15": [Colour.RED, uuid.uuid4()]}
-    assert type(RowPacker(SCHEMA, {}).pack(find_forms(tuple(row))[form](**row))) is bytes
+    with mock.patch(
+        "nervix_ffi._data.packer.READERS", (lambda kind: (find_readers(kind)[0], None), {})
+    ):
+        packer = RowPacker(SCHEMA, {})
+    assert type(packer.pack(find_forms(tuple(row))[form](**row))) is bytes
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        *((kind, st.decimals(-300, 300, places=2)) for kind in ("STRING", "F32", "F64", "I16")),
+        *((kind, st.dates()) for kind in ("STRING", "DATETIME")),
+        ("DURATION", st.times()),
+        ("U8", st.integers(-1, 256).map(str)),
+        ("BOOL", st.sampled_from(["yes", "0", "maybe"])),
+        ("STRING", st.fixed_dictionaries({"a": st.lists(st.dates()), "b": st.text()})),
+        ("VEC<VEC<STRING>>", st.lists(st.lists(st.integers(-9, 999), max_size=3), max_size=3)),
+        ("VEC<ARRAY<I64, 2>>", st.lists(st.lists(st.just("7"), min_size=1, max_size=2))),
+        ("VEC<I64>", st.integers(0, 500).map(lambda count: json.dumps([1] * count))),
+    ],
+)
+@settings(max_examples=25)
+@given(data=st.data())
+def test_converted_value_agrees_with_its_arrow_column(kind, values, data):
+    """Columns reach the same table without the encoder, and leave it without being packed."""
+    rows = [{"a": 1, "v": data.draw(values), "z": 2}]
+    schema = Schema(f"a U8, v {kind} OPTIONAL, z U8")
+
+    def convert(source):
+        try:
+            return Batch.from_data(schema, source, cast=True).rows()
+        except errors.DataError as error:
+            return str(error)
+
+    assert convert(rows) == convert(pa.Table.from_pylist(rows))
+
+
+@given(PANDAS_TIMES)
+def test_pandas_timestamp_agrees_with_numpy(value):
+    nanoseconds = (
+        int(value.to_datetime64().astype("int64")) * {"s": 10**9, "us": 1000, "ns": 1}[value.unit]
+    )
+    convert = partial(Batch.from_data, Schema("v DATETIME"), cast=value.tzinfo is None)
+    if abs(nanoseconds) < 2**63:
+        assert convert([{"v": value}]).rows() == [{"v": nanoseconds}]
+    else:
+        assert "out of range" in refusal_of(convert, [{"v": value}])[0]
 
 
 def test_hashed_field_name_takes_its_key():
@@ -295,7 +381,9 @@ def test_key_none_matches_no_renamed_field():
 @pytest.mark.parametrize("number", [-1, 2**128])
 def test_uuid_out_of_range_is_not_truncated(number):
     with suppress(OverflowError):  # Python 3.14 cannot print it.
-        assert type(RowPacker(SCHEMA, {}).pack({"id": 1, "f11": forged_uuid(number)})) is str
+        value = forged_uuid(number)
+        text = str(value)
+        assert Batch.from_data(Schema("v STRING"), [{"v": value}]).rows() == [{"v": text}]
 
 
 def test_stop_iteration_in_a_zone_drops_no_rows():
@@ -421,15 +509,20 @@ def test_threads_never_convert_the_same_row(endpoints):
 def test_packing_leaks_nothing():
     cells = [{"f11": value, "f15": [value], "f13": NOON} for value in (uuid.uuid4(), "é" * 400)]
     cells += [{"f11": Mixed.KEY, "f13": NOON.replace(tzinfo=None)}, {"F0": 2**70}, {"other": 1}]
+    cycle = [NOON]
+    cycle.append({"again": cycle})
+    shared = [[Decimal(7)] * 20] * 100
+    converted = [Decimal("1.5"), {"a": [date.min, "é" * 400]}, {1: 2}, {1}, cycle, shared]
+    cells += [{"f11": value, "f19": pydantic.SecretStr("a")} for value in converted]
     rows = [form(id=Size.LARGE, **row) for row in cells for form in find_forms(("id", *row))]
-    pack = RowPacker(SCHEMA, {}).pack
+    pack = RowPacker(SCHEMA, {"cast": True}).pack
 
     def measure():
         for row in [*rows, None] * 100:
             pack(row)
         gc.collect()
-        shared = [Size.LARGE, *(value for row in cells for value in row.values())]
-        return tracemalloc.get_traced_memory()[0], [sys.getrefcount(value) for value in shared]
+        values = [Size.LARGE, shared[0], *(value for row in cells for value in row.values())]
+        return tracemalloc.get_traced_memory()[0], [sys.getrefcount(value) for value in values]
 
     tracemalloc.start()
     try:
@@ -460,4 +553,5 @@ def test_write_agrees_with_the_conversion_table(endpoints, rows, cast):
     arrived = []
     while len(arrived) < len(expected):
         arrived += subscription.next(timeout=TIMEOUT_S).rows()
+    expected = [row | {"f19": REDACTED, "f20": REDACTED} for row in expected]
     assert repr(arrived) == repr(expected)  # repr distinguishes NaN and -0.0.

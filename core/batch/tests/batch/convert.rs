@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use arrow_array::Array;
-use nervix_batch::{infer_text, read_text, write_text, Batch, Conversion, Options};
+use nervix_batch::{
+    infer_text, read_text, write_text, Batch, Conversion, Converter, Options, RowFormat,
+};
 use nervix_wire::types::ScalarType;
 use proptest::prelude::*;
 
@@ -54,6 +56,28 @@ proptest! {
             convert(format!("n\n{text}\n"), ""),
             convert(format!(r#"{{"n":"{text}"}}"#), r#"{"format":"jsonl"}"#)
         );
+    }
+
+    #[test]
+    fn host_value_is_refused_or_packed_as_a_valid_cell(
+        seed: u64,
+        parts in prop::collection::vec(("[A-Z]{0,2}", "[0?ifsy\\[{]", 0..3_u64, "[-1a]{2}"), 1..5),
+    ) {
+        let mut schema = (**any_batch(seed).schema()).clone();
+        schema.fields.truncate(1);
+        let schema = Arc::new(schema);
+        let options = Options::parse(r#"{"cast":true,"epoch_unit":"s"}"#).unwrap();
+        let converter = Converter::new(Arc::clone(&schema), options);
+        let format = RowFormat::new(schema).unwrap();
+        let mut encoded = Vec::new();
+        for (index, (tags, kind, number, text)) in parts.into_iter().enumerate() {
+            encoded.extend(tags.bytes().filter(|_| (seed >> index) & 1 == 0));
+            encoded.extend(kind.bytes().chain(number.to_le_bytes()));
+            encoded.extend(text.bytes().take(number as usize).filter(|_| "sy".contains(&kind)));
+            if let Some(Ok(row)) = converter.pack(0, &encoded) {
+                prop_assert!(format.check(&row).is_some());
+            }
+        }
     }
 
     #[test]
