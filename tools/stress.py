@@ -54,6 +54,7 @@ STRESS_TESTS = {
     "memory": StressTest(
         "memory after a million events and rows, and during floods",
         f"{TESTS} tests/stress/test_memory.py tests/stress/test_memory_endpoints.py "
+        "tests/stress/test_memory_rows.py "
         "tests/faults/hostile/test_flood.py",
     ),
     "properties": StressTest(

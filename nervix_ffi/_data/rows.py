@@ -118,7 +118,7 @@ READERS: tuple[Callable[[Any], object], dict[Any, Any]] = find_readers, {}
 
 def describe(value: Any) -> Description:
     """Describe a value that ``encoder.c`` cannot encode as it is."""
-    kind = type(value)
+    kind: Any = type(value)
     if kind is str:
         return b"G", None
     if kind is int:  # Python refuses to print very long integers.

@@ -3,14 +3,15 @@
 
 enum { PACKER_STACK_BYTES = 512, PACKER_STACK_CELLS = 32, PACKER_MEMO_ITEMS = 1024 };
 
-/* Bounds the work for a list or a nested value, which can hold one part many times over. */
-enum { PACKER_VALUE_BYTES = 64 << 20 };
+/* A list or a nested value can hold one part many times over. Beyond these limits a list goes to
+ * the encoder, which reads such a part only once. An element is a step, and a call is many. */
+enum { PACKER_VALUE_BYTES = 64 << 20, PACKER_VALUE_STEPS = 1 << 24, PACKER_CALL_STEPS = 256 };
 
 /* A growing buffer. Each call has its own, because reading a value can run any Python code. */
 typedef struct {
   uint8_t *data;
   size_t length, capacity;
-  size_t field_start;
+  size_t field_start, field_steps;
   uint8_t stack[PACKER_STACK_BYTES];
 } packer_buffer;
 
@@ -197,7 +198,8 @@ static int packer_list(packer_buffer *out, PyObject *cell, const packer_level *l
   Py_ssize_t count = PyTuple_Size(items);
   int packed = level->code == 'v' ? packer_count(out, count) : count == (Py_ssize_t)level->size;
   for (Py_ssize_t index = 0; packed && index < count; index++)
-    packed = out->length - out->field_start <= PACKER_VALUE_BYTES &&
+    packed = ++out->field_steps <= PACKER_VALUE_STEPS &&
+             out->length - out->field_start <= PACKER_VALUE_BYTES &&
              packer_cell(out, PyTuple_GetItem(items, index), level + 1, 0, plan);
   Py_DECREF(items);
   return packed;
@@ -247,6 +249,7 @@ static int packer_unwrap(packer_buffer *out, PyObject *cell, const packer_level 
   if (reader == Py_True) {
     packed = level->code == 's' && (!nullable || packer_bits(out, 1, 1)) && packer_uuid(out, cell);
   } else if (reader != Py_False) {
+    out->field_steps += PACKER_CALL_STEPS;
     PyObject *plain = PyObject_CallFunctionObjArgs(reader, cell, NULL);
     packed = plain != NULL && plain != cell && packer_exact(out, plain, level, nullable, plan);
     Py_XDECREF(plain);
@@ -302,6 +305,7 @@ static PyObject *packer_fields(packer_buffer *out, PyObject **cells, PyObject *t
     const packer_field *field = &plan->fields[index];
     PyObject *cell = cells[index] == NULL ? Py_None : cells[index];
     out->field_start = out->length;
+    out->field_steps = 0;
     if (packer_cell(out, cell, field->levels, field->nullable, plan)) continue;
     if (PyErr_Occurred()) return NULL;
     out->length = out->field_start;

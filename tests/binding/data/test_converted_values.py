@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import date, datetime, timezone
 from decimal import Decimal
+from enum import Enum
+from itertools import count
 from pathlib import PurePosixPath, PureWindowsPath
 from typing import Any
 
@@ -95,6 +97,22 @@ def test_shared_parts_are_read_a_bounded_number_of_times(pair):
 )
 def test_shared_elements_are_bounded(value):
     assert "too large" in refusal("VEC<VEC<VEC<STRING>>>", [{"v": value}])
+
+
+def test_shared_elements_are_read_a_bounded_number_of_times():
+    reads = count()
+
+    class Number(Enum):
+        ONE = 1
+
+        @property
+        def value(self):
+            assert next(reads) < 100_000
+            return 1
+
+    value = [[[Number.ONE] * 1000] * 1000] * 1000
+    assert "too large" in refusal("VEC<VEC<VEC<U8>>>", [{"v": value}])
+    assert convert("VEC<VEC<U8>>", [{"v": [[np.uint8(1)] * 1000] * 70}]) == [[1] * 1000] * 70
 
 
 def test_shared_parts_arrive_whole():

@@ -509,9 +509,9 @@ def test_threads_never_convert_the_same_row(endpoints):
 def test_packing_leaks_nothing():
     cells = [{"f11": value, "f15": [value], "f13": NOON} for value in (uuid.uuid4(), "é" * 400)]
     cells += [{"f11": Mixed.KEY, "f13": NOON.replace(tzinfo=None)}, {"F0": 2**70}, {"other": 1}]
-    cycle = [NOON]
+    cycle = [Decimal(1)]
     cycle.append({"again": cycle})
-    shared = [[Decimal(7)] * 20] * 100
+    shared = [[Decimal(7)] * 20] * 20
     converted = [Decimal("1.5"), {"a": [date.min, "é" * 400]}, {1: 2}, {1}, cycle, shared]
     cells += [{"f11": value, "f19": pydantic.SecretStr("a")} for value in converted]
     rows = [form(id=Size.LARGE, **row) for row in cells for form in find_forms(("id", *row))]
