@@ -118,7 +118,7 @@ READERS: tuple[Callable[[Any], object], dict[Any, Any]] = find_readers, {}
 
 def describe(value: Any) -> Description:
     """Describe a value that ``encoder.c`` cannot encode as it is."""
-    kind: Any = type(value)
+    kind = type(value)
     if kind is str:
         return b"G", None
     if kind is int:  # Python refuses to print very long integers.
@@ -141,7 +141,8 @@ def describe(value: Any) -> Description:
     if isinstance(value, (list, tuple)):
         return b"", list(value)
     if (nested := as_dict(value)) is not None:
-        return b"" if find_layout(kind) is None else b"M" + model_tags(kind), nested
+        model: Any = kind
+        return b"" if find_layout(model) is None else b"M" + model_tags(model), nested
     if any(
         (str(base.__module__).partition(".")[0], base.__name__) in _LOCATORS
         for base in kind.__mro__
