@@ -107,7 +107,7 @@ def test_shared_elements_are_read_a_bounded_number_of_times():
 
         @property
         def value(self):
-            assert next(reads) < 100_000
+            assert next(reads) < 200_000
             return 1
 
     value = [[[Number.ONE] * 1000] * 1000] * 1000

@@ -521,6 +521,8 @@ def test_packing_leaks_nothing():
         for row in [*rows, None] * 100:
             pack(row)
         gc.collect()
+        # The interpreter's attribute cache keeps temporary names, such as datetime's "utcoffset".
+        (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
         values = [Size.LARGE, shared[0], *(value for row in cells for value in row.values())]
         return tracemalloc.get_traced_memory()[0], [sys.getrefcount(value) for value in values]
 
