@@ -16,8 +16,9 @@ import pandas as pd
 import pydantic
 import pytest
 
-from tests.benchmarks.support import graph, script_server, timed
+from tests.benchmarks.support import script_server, timed
 from tests.support import TIMEOUT_S, node_with
+from tests.support.endpoints import ingestor
 
 FIELDS = (
     "id STRING, at DATETIME, n I64, score F64, page STRING, who STRING OPTIONAL SENSITIVE, "
@@ -25,7 +26,13 @@ FIELDS = (
 )
 COUNT = 20_000
 
-node = node_with(graph(FIELDS))
+node = node_with(f"""
+    CREATE UNPACED DOMAIN lab; USE lab;
+    CREATE SCHEMA row ({FIELDS});
+    CREATE RELAY quiet SCHEMA row UNBRANCHED;
+    {ingestor("quick", "quiet", window="PARALLEL MAX 128")}
+    START;
+""")
 
 
 class Page(enum.Enum):
