@@ -20,6 +20,7 @@ ROWS = 100_000 if STRESS_SEED is None else 1_000_000
 FIELDS = "price STRING, card STRING SENSITIVE, day DATETIME, at DATETIME, more STRING"
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.skipif(
     not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"
 )
