@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
 from nervix_ffi._data.validation import check_sizes
 from nervix_ffi._native.library import CData, ffi, lib
-from nervix_ffi._native.marshal import call_for_text, call_with_outputs, check, read_text
+from nervix_ffi._native.marshal import (
+    BudgetError,
+    call_for_text,
+    call_with_outputs,
+    check,
+    read_text,
+)
 from nervix_ffi._native.owner import Owner
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
@@ -39,7 +45,8 @@ def convert_arrow(
     try:
         check(lib.nxx_batch_from_stream(schema._native, stream, *_encode(options), batch.address))
     except DataError as error:
-        if error.row is None and not options.get("cast") and isinstance(data, Sized):
+        is_about_types = error.row is None and not isinstance(error, BudgetError)
+        if is_about_types and not options.get("cast") and isinstance(data, Sized):
             # The error may advise `cast`. A table can be read again, to see if that would work.
             try:
                 convert_arrow(schema, data, {**options, "cast": True})

@@ -184,6 +184,8 @@ class Splitter:
                     exhausted = True
             except Exception as error:
                 failure = error  # Raised after the rows, which the iterator cannot repeat.
+            if failure is not None and self.deadline.expired:
+                raise failure  # It says more than the timeout. The rows are counted as taken.
             self.check_deadline()
             yield from self.split_rows(rows)
             if failure is not None:

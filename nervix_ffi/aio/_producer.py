@@ -152,7 +152,7 @@ class Producer(Endpoint):
             batch_rows: The rows in a full batch. A batch is also full at 1 MiB, or at the limits
                 of ``grant``.
             buffer_batches: How many batches can wait to be sent, or to be passed to
-                ``on_failure``, before ``write`` waits. Only the callback's rows can exceed it.
+                ``on_failure``, before ``write`` waits. The callback's own writes never wait.
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert values of other types. A time without a zone is read as UTC.
             on_failure: Called with the rows of each batch that was not completed, inside a later

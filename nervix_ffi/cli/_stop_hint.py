@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from nervix_ffi._native.lexer import tokenize
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi.cli._common import report_if_slow
-from nervix_ffi.errors import CommandFailed
+from nervix_ffi.errors import Error, UncertainError
 
 #: How long a STOP may take without a message.
 QUIET_STOP_S = 3.0
@@ -49,6 +49,6 @@ class StopHint:
             start_next()
             try:
                 yield on_outcome
-            except CommandFailed:
-                self._is_stopping = False
+            except Error as error:
+                self._is_stopping &= isinstance(error, UncertainError)
                 raise

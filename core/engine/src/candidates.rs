@@ -193,8 +193,14 @@ impl Candidates {
         self.attempts.values().map(|attempt| &attempt.candidate)
     }
 
+    /// Returns whether an attempt other than this one is in progress on `origin`.
+    pub(crate) fn has_other_attempt(&self, conn: ConnId, origin: &Origin) -> bool {
+        let mut attempts = self.attempts.iter();
+        attempts.any(|(other, attempt)| *other != conn && attempt.candidate.origin == *origin)
+    }
+
     /// Ends an attempt. The next one follows at once.
-    fn finish(&mut self, conn: ConnId) -> Option<Candidate> {
+    pub(crate) fn finish(&mut self, conn: ConnId) -> Option<Candidate> {
         let attempt = self.attempts.remove(&conn)?;
         self.next_start = Instant::ORIGIN;
         Some(attempt.candidate)

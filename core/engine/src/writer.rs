@@ -40,8 +40,8 @@ pub struct WriterOptions {
     pub batch_rows: usize,
     /// The bytes of a full batch, once encoded. A larger row is sent alone.
     pub batch_bytes: usize,
-    /// How many batches can be unsent or untaken failures before a write waits. Only a handler's
-    /// rows can exceed it.
+    /// How many batches can be unsent or untaken failures before a write waits. A handler's writes
+    /// never wait.
     pub buffer_batches: usize,
     /// Keep at most one batch in flight.
     pub ordered: bool,

@@ -213,3 +213,20 @@ def test_progress_is_not_repeated(quick, monkeypatch):
         with pytest.raises(KeyError):
             quick.load(source, skip=2, ordered=True, progress=progress)
         assert calls == [4]
+
+
+def test_error_of_a_slow_source_is_not_replaced_by_the_timeout(quick, monkeypatch):
+    ending = Ending("timeout", monkeypatch)
+
+    def source():
+        yield from rows(1, 2)
+        for _ in range(3):
+            ending.take()
+        raise ConnectionResetError
+
+    # In asyncio, the timeout may end the wait for the source's thread first.
+    is_async = isinstance(quick, nervix_ffi.aio.Producer)
+    expected = (ConnectionResetError, ending.error) if is_async else ConnectionResetError
+    with pytest.raises(expected) as raised:
+        quick.load(source(), **ending.options)
+    assert raised.value.load_result.counts == RowCounts(not_admitted=2)

@@ -37,11 +37,11 @@ pub(super) async fn connect(origin: &Origin, job: &Job) -> Result<Link, String> 
             let answer = timeout(limit, attempt(candidate, job.config.clone()));
             attempts.spawn(async move { (conn, answer.await) });
         }
-        let next_start = Some(candidates.next_start()).filter(|due| *due > now);
-        let due = epoch + Duration::from_nanos(next_start.unwrap_or(now).as_nanos());
+        let next_start = candidates.next_start();
+        let due = epoch + Duration::from_nanos(next_start.as_nanos());
         let (conn, answer) = tokio::select! {
             Some(ended) = attempts.join_next() => ended.map_err(|error| error.to_string())?,
-            () = sleep_until(due), if next_start.is_some() => continue,
+            () = sleep_until(due), if next_start > now => continue,
             else => break,
         };
         match answer {

@@ -349,8 +349,11 @@ impl Commands {
         if let Some(execution) = self.executions.get_mut(&id) {
             execution.outcome.get_or_insert_with(|| Arc::new(outcome));
             execution.reported |= self.queue.contains_execution(id);
+            // Statements such as USE and LIST DOMAINS need no leader, so they prove none.
+            if execution.effect().is_some() || execution.archive.is_some() {
+                self.end_search();
+            }
         }
-        self.end_search();
         self.forget_archive(cx, id);
     }
 

@@ -6,7 +6,7 @@ use nervix_wire::types::{Leadership, ServerBody, ServerMessage, SessionEndReason
 use nervix_wire::{Dialect, Violation};
 
 use super::Engine;
-use crate::api::{truncate_message, Cause, ConnId, EventKind, Now};
+use crate::api::{truncate_message, Cause, ConnId, EventKind, Now, Output};
 use crate::endpoint::AttachmentId;
 use crate::invariant::expected;
 
@@ -52,6 +52,10 @@ impl Engine {
     ) {
         match message.body {
             ServerBody::LeadershipObserved(observed) => {
+                if self.yields_to_leader(conn, &observed.leadership) {
+                    self.candidates.finish(conn);
+                    return self.outputs.push_back(Output::Reset { conn });
+                }
                 self.on_opened(now, conn, dialect);
                 self.on_leadership(now, &observed.leadership);
             }
@@ -61,6 +65,16 @@ impl Engine {
             }
             _ => {}
         }
+    }
+
+    /// Returns whether a search has found a follower of a leader that is being connected to. Moving
+    /// there would end that attempt, so a leader that is slow to greet would never be reached.
+    fn yields_to_leader(&mut self, conn: ConnId, leadership: &Leadership) -> bool {
+        let (Leadership::LeaderIsRemote(remote), true) = (leadership, self.is_searching) else {
+            return false;
+        };
+        let leader = self.servers.learn_leader(&remote.leader);
+        leader.is_ok_and(|leader| self.candidates.has_other_attempt(conn, &leader))
     }
 
     pub(super) fn on_message(

@@ -127,6 +127,37 @@ fn command_finds_the_leader_behind_servers_that_cannot_serve() {
     }
 }
 
+// rule: D-1
+#[test]
+fn search_does_not_abandon_a_leader_that_is_slow_to_greet() {
+    let follower = Node::Follower(Some(SEEDS[2]));
+    let mut cluster = Cluster::new(&[follower, follower, Node::Silent]);
+    let (call, ..) = cluster.harness.execute(CREATE);
+    cluster.run(6 * SEC);
+    let mut conns = cluster.harness.watch.conns.iter();
+    let (&conn, _) = conns.find(|(_, conn)| conn.origin == SEEDS[2]).unwrap();
+    assert!(!cluster.harness.is_reset(conn));
+    cluster.nodes.insert(SEEDS[2], Node::Leader);
+    cluster.harness.greet_as(conn, leads_itself());
+    cluster.run(2 * SEC);
+    cluster.harness.outcome(call);
+}
+
+#[test]
+fn statements_that_need_no_leader_do_not_restart_the_search() {
+    let mut cluster = Cluster::new(&[LEADERLESS, Node::Leader]);
+    for _ in 0..5 {
+        let (call, ..) = cluster.harness.execute(CREATE);
+        cluster.run(SEC);
+        if cluster.harness.is_waiting(call) {
+            cluster.harness.time_out(call);
+        }
+        cluster.harness.execute("LIST DOMAINS;");
+        cluster.run(100 * MS);
+    }
+    assert_eq!(cluster.greetings.last().unwrap().1, SEEDS[1]);
+}
+
 // rule: D-2
 #[test]
 fn session_stays_on_each_server_and_logs_once() {
