@@ -36,6 +36,7 @@ jobs:
           pip install -r lowest.txt
       - run: python -m pytest -n 4 --dist worksteal --cov --cov-fail-under=0
       - run: python -m pytest -n 4 --dist worksteal --cov --cov-append --integration
+      - run: .ci/test-nxsm
 
   lint:
     runs-on: ubuntu-latest
