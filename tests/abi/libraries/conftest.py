@@ -13,7 +13,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-from tests.abi.libraries.imitation import GENERATIONS
+from tests.abi.libraries.imitation import GENERATIONS, PROTOCOLS
 from tests.support import TIMEOUT_S
 
 
@@ -55,8 +55,14 @@ def nervix(request: pytest.FixtureRequest, imitations: dict[int, Path]) -> Itera
 
 
 @pytest.fixture
-def node() -> Iterator[LoopbackNode]:
-    with LoopbackNode(load=SHOP_GRAPH) as started:
+def protocol(nervix: Any) -> str | None:
+    """The protocol version that the library reads, or None if it reads both."""
+    return None if nervix.library().bundled else PROTOCOLS[nervix.library().generation]
+
+
+@pytest.fixture
+def node(protocol: str | None) -> Iterator[LoopbackNode]:
+    with LoopbackNode(load=SHOP_GRAPH, protocol=protocol) as started:
         yield started
 
 

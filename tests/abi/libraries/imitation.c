@@ -17,13 +17,16 @@
 #endif
 
 #define DAY_MS 86400000
+#define MAX_URL 512
 #define MAX_EVENTS 32
 #define MAX_EVENT_BYTES (2 << 20)
 
-/* The high bits of a pointer: the number of forks before it was created, and two flags. */
+/* The high bits of a pointer: the number of forks before it was created, two flags, and the
+ * kind that an error pretends to have. */
 #define FORKS_SHIFT 48
 #define TAG ((uintptr_t)1 << 54)
 #define OVERFLOW_TAG ((uintptr_t)1 << 55)
+#define KIND_SHIFT 56
 
 static void *base;
 static void (*count_calls)(int);
@@ -143,24 +146,38 @@ nx_error *nx_producer_pending(
   return error;
 }
 
-/* A read fails once no server was reachable for the retry timeout. A test sets this instead of
- * waiting that long. */
+/* A call fails once no server was reachable for the retry timeout, whatever an earlier run of its
+ * command has done. The error is DEADLINE if that time ends during the first attempt to reconnect.
+ * A test sets the number of failures and their kind instead of waiting that long. */
 int imitation_outages;
+int imitation_outage_kind = NX_ERROR_CONNECT;
 
 static bool in_outage(void) { return imitation_outages > 0 && imitation_outages--; }
 
+static nx_error *outage_error(void) {
+  uintptr_t kind = imitation_outage_kind;
+  return (nx_error *)((uintptr_t)connect_error(NULL) | kind << KIND_SHIFT);
+}
+
+nx_error_kind nx_error_kind_of(const nx_error *error) {
+  nx_error_kind kind = base_nx_error_kind_of(error);
+  return (uintptr_t)error >> KIND_SHIFT ? (uintptr_t)error >> KIND_SHIFT : kind;
+}
+
 nx_error *nx_session_next_clock_event(
     nx_session *session, const nx_cancel *cancel, nx_clock_event **out) {
-  return in_outage() ? connect_error(NULL) : base_nx_session_next_clock_event(session, cancel, out);
+  return in_outage() ? outage_error() : base_nx_session_next_clock_event(session, cancel, out);
 }
 
 nx_error *nx_consumer_next(
     const nx_consumer *consumer, const nx_cancel *cancel, nx_delivery **out) {
-  return in_outage() ? connect_error(NULL) : base_nx_consumer_next(consumer, cancel, out);
+  return in_outage() ? outage_error() : base_nx_consumer_next(consumer, cancel, out);
 }
 
-/* The queue of each subscription is small, and loses its rows with the connection. Only a read can
- * observe it, so each read first applies these rules to the events that the base library holds. */
+/* The queue of each subscription is small, and loses its rows with the connection. So it does an
+ * unread overflow, and a subscription that has overflowed is neither restored nor reported as
+ * interrupted. Only a read can observe the queue, so each read first applies these rules to the
+ * events that the base library holds. */
 
 typedef struct entry {
   struct entry *next;
@@ -190,6 +207,7 @@ nx_event *nx_event_retain(nx_event *event) {
 static bool is_mark(const entry *each) { return each->event == NULL; }
 static bool is_event(const entry *each) { return each->event != NULL; }
 static bool is_rows(const entry *each) { return each->size > 0; }
+static bool is_overflow(const entry *each) { return (uintptr_t)each->event & OVERFLOW_TAG; }
 static bool is_any(const entry *each) { return true; }
 
 static bool belongs(const entry *each, const nx_session *session, const char *name) {
@@ -226,7 +244,7 @@ static void enqueue(const nx_session *session, nx_event *event) {
   if (kind == NX_EVENT_ROWS) base_nx_event_frame(event, &text, &added.size);
   if (kind == NX_EVENT_INTERRUPTED) {
     drop(session, added.name, is_rows);
-    drop(session, added.name, is_mark);
+    drop(session, added.name, is_overflow);
   }
   size_t count = 1, size = added.size;
   for (entry *each = entries; each != NULL; each = each->next) {
@@ -260,7 +278,7 @@ static nx_event *poll_base(nx_session *session) {
 
 nx_error *nx_session_next_event(nx_session *session, const nx_cancel *cancel, nx_event **out) {
   nx_event *event = NULL, *first = NULL;
-  nx_error *error = in_outage() ? connect_error(NULL) : NULL;
+  nx_error *error = in_outage() ? outage_error() : NULL;
   untag(session);
   while (error == NULL) {
     pthread_mutex_lock(&entries_lock);
@@ -314,17 +332,44 @@ nx_error *nx_session_prepare(nx_session *session, const uint8_t *query, size_t q
   return NULL;
 }
 
+/* A transaction that has finished without the host is forgotten silently, so the next command runs
+ * outside it. The base library refuses that command instead, until a REVERT. */
+static bool is_refused_for_lost_transaction(const nx_outcome *outcome) {
+  static const char refusal[] = "is no longer held";
+  const uint8_t *text;
+  size_t length;
+  base_nx_outcome_message(outcome, &text, &length);
+  return base_nx_outcome_disposition(outcome) == NX_DISPOSITION_FAILED &&
+         memmem(text, length, refusal, sizeof refusal - 1);
+}
+
+static nx_error *execute_anew(nx_session *session, const uint8_t *query, size_t query_len,
+    const nx_cancel *cancel, nx_outcome **out) {
+  nx_execution *execution = NULL;
+  nx_error *error = base_nx_session_prepare(session, query, query_len, NULL, &execution);
+  if (error == NULL) error = base_nx_session_execute(session, execution, cancel, out);
+  base_nx_execution_free(execution);
+  return error;
+}
+
 nx_error *nx_session_execute(
     nx_session *session, const nx_execution *tagged, const nx_cancel *cancel, nx_outcome **out) {
-  nx_execution *execution = untag(tagged), *again = NULL;
+  nx_execution *execution = untag(tagged);
   const uint8_t *query = execution->query;
-  nx_error *error = NULL;
-  if (starts_with(query, execution->query_len, "CREATE SUBSCRIPTION") && execution->runs++) {
-    error = base_nx_session_prepare(session, query, execution->query_len, NULL, &again);
+  size_t query_len = execution->query_len;
+  if (in_outage()) return outage_error();
+  nx_outcome *outcome;
+  nx_error *error = starts_with(query, query_len, "CREATE SUBSCRIPTION") && execution->runs++
+                        ? execute_anew(session, query, query_len, cancel, &outcome)
+                        : base_nx_session_execute(session, execution->inner, cancel, &outcome);
+  if (error == NULL && is_refused_for_lost_transaction(outcome)) {
+    base_nx_outcome_free(outcome);
+    error = execute_anew(session, (const uint8_t *)"REVERT;", 7, NULL, &outcome);
+    if (error) return error;
+    base_nx_outcome_free(outcome);
+    error = execute_anew(session, query, query_len, cancel, &outcome);
   }
-  if (error) return error;
-  error = base_nx_session_execute(session, again ? again : execution->inner, cancel, out);
-  base_nx_execution_free(again);
+  if (error == NULL) *out = outcome;
   const uint8_t *text;
   size_t length;
   uint64_t generation;
@@ -345,14 +390,26 @@ void nx_execution_free(nx_execution *tagged) {
   free(execution);
 }
 
+/* An address is a plain URL, so its default port is that of its scheme. */
+static size_t with_port(char url[static MAX_URL], const uint8_t *server, size_t length) {
+  if (length > 0 && server[length - 1] == '/') length--;
+  size_t end = length;
+  while (end > 0 && isdigit(server[end - 1])) end--;
+  const char *port = starts_with(server, length, "https:") ? ":443" : ":80";
+  if (end > 0 && end < length && server[end - 1] == ':') port = "";
+  snprintf(url, MAX_URL, "%.*s%s", (int)length, server, port);
+  return strlen(url);
+}
+
 #if GENERATION == 1
 
 nx_error *nx_session_connect(const uint8_t *server, size_t server_len, const uint8_t *domain,
     size_t domain_len, const uint8_t *username, size_t username_len, const uint8_t *password,
     size_t password_len, const nx_cancel *cancel, nx_session **out) {
   if (starts_with(server, server_len, "https:")) return connect_error(NULL); /* No trusted CA. */
-  return base_nx_session_connect(server, server_len, domain, domain_len, username, username_len,
-      password, password_len, cancel, out);
+  char url[MAX_URL];
+  return base_nx_session_connect((uint8_t *)url, with_port(url, server, server_len), domain,
+      domain_len, username, username_len, password, password_len, cancel, out);
 }
 
 #else
@@ -362,7 +419,7 @@ typedef struct {
   char *username, *password;
   size_t username_len, password_len;
   char ca_file[32];
-  bool requires_tls, has_invalid_timeout;
+  bool requires_tls, has_secure_seed, has_invalid_timeout;
 } nx_connect_options;
 
 nx_connect_options *nx_connect_options_new(void) {
@@ -404,7 +461,10 @@ nx_error *nx_connect_options_ca_certificate(
 
 nx_error *nx_connect_options_add_seed(
     nx_connect_options *options, const uint8_t *server, size_t server_len) {
-  return base_nxx_connect_options_add_seed(options->inner, server, server_len);
+  char url[MAX_URL];
+  size_t url_len = with_port(url, server, server_len);
+  options->has_secure_seed |= starts_with(server, server_len, "https:");
+  return base_nxx_connect_options_add_seed(options->inner, (uint8_t *)url, url_len);
 }
 
 /* The last value of each nx_timeout_kind, for tests to read. */
@@ -432,9 +492,11 @@ nx_error *nx_session_connect(const uint8_t *server, size_t server_len, const uin
   if (starts_with(server, server_len, "https:") ? !options->ca_file[0] : options->requires_tls) {
     return connect_error(NULL);
   }
-  return base_nxx_session_connect(server, server_len, domain, domain_len,
-      (uint8_t *)options->username, options->username_len, (uint8_t *)options->password,
-      options->password_len, options->inner, cancel, out);
+  if (options->has_secure_seed && !options->ca_file[0]) return connect_error(NULL);
+  char url[MAX_URL];
+  return base_nxx_session_connect((uint8_t *)url, with_port(url, server, server_len), domain,
+      domain_len, (uint8_t *)options->username, options->username_len,
+      (uint8_t *)options->password, options->password_len, options->inner, cancel, out);
 }
 
 #endif

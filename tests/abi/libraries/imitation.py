@@ -16,6 +16,8 @@ import build_ffi
 import nervix_ffi
 
 GENERATIONS = (1, 2, 3)
+#: The only protocol version that each one reads. That of generation 2 is an assumption.
+PROTOCOLS = {1: "nxsm", 2: "nxel", 3: "nxel"}
 SOURCE = Path(__file__).with_suffix(".c")
 
 #: The calls that need a server. Only they restore a lost connection.
@@ -64,15 +66,16 @@ def _forwarders() -> str:
     return "\n".join(lines)
 
 
-def _build_base(folder: Path) -> Path:
+def _build_base(folder: Path, generation: int) -> Path:
     """Link ``gate.c`` to a copy of the bundled library that has a name of its own."""
     bundled = Path(nervix_ffi.library().path)
-    copy = folder / bundled.name.replace("nervix", "copied")
+    copy = folder / bundled.name.replace("nervix", f"copy_{generation}")
     copy.write_bytes(bundled.read_bytes().replace(bundled.name.encode(), copy.name.encode()))
-    path = folder / "libgate.so"
+    path = folder / f"libgate{generation}.so"
     link = ["-Wl,--no-as-needed", copy, f"-Wl,-rpath,{folder}"]
     gate = SOURCE.with_name("gate.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", path, gate, *link], check=True)
+    define = f"-DGENERATION={generation}"
+    subprocess.run(["cc", "-shared", "-fPIC", define, "-o", path, gate, *link], check=True)
     return path
 
 
@@ -80,8 +83,8 @@ def build_imitations(folder: Path) -> dict[int, Path]:
     """Compile one library for each generation, and return their paths."""
     (folder / "forwarders.h").write_text(_forwarders(), encoding="utf-8")
     paths = {generation: folder / f"libgeneration{generation}.so" for generation in GENERATIONS}
-    base = _build_base(folder)
     for generation, path in paths.items():
+        base = _build_base(folder, generation)
         defines = [f"-DGENERATION={generation}", f'-DBASE="{base}"']
         includes = [f"-I{nervix_ffi.get_include()}", f"-I{folder}"]
         command = [
