@@ -19,7 +19,8 @@ from nervix_ffi.errors import InvalidArgumentError
 if TYPE_CHECKING:
     from nervix_ffi._results.outcome import PreviewId
 
-DEFAULT_SERVER = "http://127.0.0.1:47391"
+DEFAULT_PORT = 47391
+DEFAULT_SERVER = f"http://127.0.0.1:{DEFAULT_PORT}"
 DEFAULT_USER = "default"
 
 TIMEOUT_OPTIONS = (
@@ -56,7 +57,7 @@ class Settings:
 
     def is_default(self) -> bool:
         """Return whether the only server is the default port of this machine, without TLS."""
-        local = r"http://(localhost|127\.0\.0\.1)(:47391)?/?"
+        local = rf"http://(localhost|127\.0\.0\.1):{DEFAULT_PORT}/?"
         return all(re.fullmatch(local, server) for server in self.servers)
 
     def warn_about_cleartext(self) -> None:
@@ -140,8 +141,16 @@ def _parse_addresses(text: str) -> list[str]:
     for address in text.split(","):
         prefix, separator, host = address.strip().rpartition("://")
         scheme = prefix if separator else scheme
-        addresses.append(f"{scheme}://{host}")
+        addresses.append(f"{scheme}://{_with_port(host)}")
     return addresses
+
+
+def _with_port(host: str) -> str:
+    """Add the default port. The official library would take that of http or https instead."""
+    name = host.removesuffix("/")
+    if name.endswith(":") and ":" not in name[:-1].rpartition("]")[2]:
+        raise InvalidArgumentError("a server's port must be a number; add it, or remove the colon")
+    return f"{name}:{DEFAULT_PORT}" if name and ":" not in name.rpartition("]")[2] else host
 
 
 def _unquote(text: str) -> str:

@@ -21,6 +21,7 @@ import trustme
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.support import TIMEOUT_S, BackgroundCall, wait
+from tests.support.plexus import for_protocol
 
 ROWS = [{"item": "lamp", "cents": 4200}, {"item": "h\u00e9\0", "cents": -(2**63)}]
 FIELDS = "item STRING, cents I64"
@@ -46,8 +47,8 @@ def find_schemas(session: Any, *names: str) -> list[str]:
     ]
 
 
-def test_credentials(nervix: Any) -> None:
-    with LoopbackNode(password="sesame") as node:
+def test_credentials(nervix: Any, protocol: str | None) -> None:
+    with LoopbackNode(password="sesame", protocol=protocol) as node:
         nervix.connect(node.uri, password="sesame").close()
         with pytest.raises(nervix.ConnectError) as caught:
             nervix.connect(node.uri, username="default", password="wrong")
@@ -97,6 +98,13 @@ def test_seeds_and_timeouts(nervix: Any, node: LoopbackNode) -> None:
             assert timeouts[2:] == [61_000, 62_000, 63_000]
 
 
+@pytest.mark.parametrize("servers", ["127.0.0.2", "http://127.0.0.2/", "127.0.0.2:1,127.0.0.2"])
+def test_default_port(nervix: Any, servers: str) -> None:
+    options = needs_options(nervix) if "," in servers else nullcontext()
+    with options, pytest.raises(nervix.ConnectError, match=r"127\.0\.0\.2:47391"):
+        nervix.connect(servers)
+
+
 def test_tls(nervix: Any, tmp_path: Path) -> None:
     ca = trustme.CA()
     ca_file = tmp_path / "ca.pem"
@@ -114,6 +122,7 @@ def test_tls(nervix: Any, tmp_path: Path) -> None:
             with pytest.MonkeyPatch.context() as patch:
                 patch.setenv("SSL_CERT_FILE", str(ca_file))
                 nervix.connect(node.uri).close()
+                nervix.connect(["http://127.0.0.1:1", node.uri]).close()
 
 
 def test_commands(nervix: Any, session: Any) -> None:
@@ -403,7 +412,7 @@ def test_load_and_consume(session: Any) -> None:
     assert sorted(received) == list(range(2000))
 
 
-def test_arrow_round_trip(nervix: Any) -> None:
+def test_arrow_round_trip(nervix: Any, protocol: str | None) -> None:
     fields = "n U64, raw BYTES OPTIONAL, tags VEC<STRING>, spans VEC<ARRAY<DATETIME, 2>> OPTIONAL"
     rows = [
         {"n": 2**64 - 1, "raw": b"\0\xff", "tags": ["h\u00e9", ""], "spans": None},
@@ -416,7 +425,7 @@ def test_arrow_round_trip(nervix: Any) -> None:
     ]
     graph = SHOP_GRAPH.read_text().replace("item STRING, cents I64", fields)
     with (
-        LoopbackNode(load=graph) as node,
+        LoopbackNode(load=for_protocol(graph, protocol), protocol=protocol) as node,
         nervix.connect(node.uri, domain="shop") as session,
         session.open_consumer("ledger", fields) as ledger,
         session.open_producer("till") as till,

@@ -26,19 +26,28 @@ def environment(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
     ("server", "servers"),
     [
         (None, ["http://127.0.0.1:47391"]),
-        ("node-1", ["http://node-1"]),
+        ("node-1", ["http://node-1:47391"]),
         ("node-1:5000", ["http://node-1:5000"]),
-        ("https://node-1", ["https://node-1"]),
-        (["http://a", "b"], ["http://a", "http://b"]),
-        ("a:1, b", ["http://a:1", "http://b"]),
-        ("https://a,b", ["https://a", "https://b"]),
-        ("http://a,https://b", ["http://a", "https://b"]),
-        ("nervix://a,b:5000", ["http://a", "http://b:5000"]),
-        ("nervixs://a, [::1]:5000/", ["https://a", "https://[::1]:5000"]),
+        ("https://node-1", ["https://node-1:47391"]),
+        ("https://node-1/", ["https://node-1:47391"]),
+        ("http://node-1:80/", ["http://node-1:80/"]),
+        ("[::1]", ["http://[::1]:47391"]),
+        (["http://a", "b"], ["http://a:47391", "http://b:47391"]),
+        ("a:1, b", ["http://a:1", "http://b:47391"]),
+        ("https://a,b", ["https://a:47391", "https://b:47391"]),
+        ("http://a,https://b", ["http://a:47391", "https://b:47391"]),
+        ("nervix://a,b:5000", ["http://a:47391", "http://b:5000"]),
+        ("nervixs://a, [::1]:5000/", ["https://a:47391", "https://[::1]:5000"]),
     ],
 )
 def test_server_formats(server: object, servers: list[str]) -> None:
     assert settings(server).servers == tuple(servers)
+
+
+@pytest.mark.parametrize("server", ["node-1:", "https://[::1]:/", "nervix://a:1,b:/shop"])
+def test_empty_port_is_refused(server: str) -> None:
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="port must be a number"):
+        settings(server)
 
 
 def test_url_with_credentials_and_domain() -> None:
@@ -54,7 +63,7 @@ def test_environment_defaults(environment: pytest.MonkeyPatch) -> None:
     environment.setenv("NERVIX_CA_FILE", "ours.pem")
     parsed = settings(username="bob")
     assert (parsed.servers, parsed.username, parsed.password) == (
-        ("https://node-1",),
+        ("https://node-1:47391",),
         "bob",
         "secret",
     )
