@@ -12,11 +12,14 @@ from pathlib import Path
 from statistics import mean
 
 import nervix_ffi
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import LoopbackNode, default_protocol
 
 HERE = Path(__file__).resolve().parent
 SAMPLE = HERE / "data" / "flights_sample.csv.gz"
-GRAPH = HERE / "flights.plexus"
+
+#: The older protocol version has its own syntax for some statements.
+OLDER = default_protocol() == "nxsm"
+GRAPH = HERE / ("flights.nspl" if OLDER else "flights.plexus")
 
 #: The minimum delay of a late departure, in minutes.
 LATE = 15

@@ -231,5 +231,6 @@ def imitation(request: pytest.FixtureRequest, imitations: dict[int, Path]) -> Pa
 @pytest.fixture
 def shop() -> Iterator[dict[str, object]]:
     """Provide the names that the documentation's examples assume."""
-    with DemoShop(interval=0.05, prices={"lamp": 4200}) as node, node.connect() as session:
+    node = DemoShop(interval=0.05, prices={"lamp": 4200}, protocol="nxel")
+    with node, node.connect() as session:
         yield {"nervix_ffi": nervix_ffi, "node": node, "session": session}

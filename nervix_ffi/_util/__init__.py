@@ -17,6 +17,7 @@ from nervix_ffi._util.platform import use_utf8_pipes as use_utf8_pipes
 from nervix_ffi._util.text import escape_controls as escape_controls
 from nervix_ffi._util.text import one_line as one_line
 from nervix_ffi._util.text import printable_text as printable_text
+from nervix_ffi._util.threads import Thread as Thread
 
 
 def publish(namespace: dict[str, Any]) -> None:

@@ -14,6 +14,7 @@ from nervix_ffi._load.paths import COMPRESSIONS
 from nervix_ffi.cli._inference import draft_schema
 from nervix_ffi.cli._load import with_read_options
 from nervix_ffi.cli._output import print_status
+from nervix_ffi.testing import default_protocol
 
 _GRAPH = """\
 CREATE UNPACED DOMAIN {relay};
@@ -22,7 +23,7 @@ CREATE SCHEMA {relay}_row (
   {fields}
 );
 CREATE RELAY {relay} SCHEMA {relay}_row UNBRANCHED;
-CREATE CLIENT PRODUCER INGESTOR {relay}_in FROM SCHEMA {relay}_row
+CREATE {ingestor} SCHEMA {relay}_row
     MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND
   TIMESTAMP NOW
   TO {relay} INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG
@@ -48,7 +49,12 @@ def draft_graph(sources: Sequence[str], options: ReadOptions, *, header: bool = 
     """Return the statements of a graph that ingests the files."""
     schema = draft_schema(sources, options, header=header, warn=_warn)
     fields = ",\n  ".join(map(str, schema.fields))
-    return _GRAPH.format(relay=relay_name(sources[0]), fields=fields)
+    relay = relay_name(sources[0])
+    if default_protocol() == "nxsm":
+        ingestor = f"INGESTOR {relay}_in FROM CLIENT"
+    else:
+        ingestor = f"CLIENT PRODUCER INGESTOR {relay}_in FROM"
+    return _GRAPH.format(relay=relay, fields=fields, ingestor=ingestor)
 
 
 @click.command()

@@ -30,7 +30,7 @@ from nervix_ffi import Error
 from nervix_ffi._util import escape_controls, relaunch_with_library, use_utf8_pipes
 from nervix_ffi.conformance._checks import ProbeFailed, ProbeSettings
 from nervix_ffi.conformance._scenarios import PROBES, SCENARIOS, run_scenario
-from nervix_ffi.testing import LoopbackError
+from nervix_ffi.testing import LoopbackError, default_protocol
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -49,7 +49,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--protocol",
         choices=("nxel", "nxsm"),
-        help="the protocol version of the loopback node (default: nxel)",
+        help="the protocol version of the loopback node (default: one that the library reads)",
     )
     return parser
 
@@ -63,7 +63,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         relaunch_with_library(options.library)
         if options.node:
-            report = run_scenario(options.probe, options.protocol or "nxel")
+            report = run_scenario(options.probe, options.protocol or default_protocol())
         else:
             report = PROBES[options.probe](ProbeSettings.from_environment(os.environ))
         with closing(report):

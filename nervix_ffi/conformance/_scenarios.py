@@ -18,7 +18,6 @@ from nervix_ffi.testing import LoopbackNode
 
 PROBES = {"rows": probe_rows, "clock": probe_clock, "io": probe_io}
 SCENARIOS = Path(__file__).with_name("scenarios")
-GRAPH_SUFFIXES = {"nxsm": ".nspl", "nxel": ".plexus"}
 
 DOMAIN = "conformance"
 SETTINGS = {
@@ -35,7 +34,7 @@ SETTINGS = {
 
 def run_scenario(name: str, protocol: str) -> Report:
     """Run a probe on a new loopback node."""
-    graph = SCENARIOS / f"{name}{GRAPH_SUFFIXES[protocol]}"
+    graph = SCENARIOS / (f"{name}.nspl" if protocol == "nxsm" else f"{name}.plexus")
     with LoopbackNode(
         user=SETTINGS["USERNAME"], password=SETTINGS["PASSWORD"], load=graph, protocol=protocol
     ) as node:

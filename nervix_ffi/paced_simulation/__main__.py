@@ -30,7 +30,7 @@ from nervix_ffi._util import relaunch_with_library, use_utf8_pipes
 from nervix_ffi.paced_simulation._records import SetupError
 from nervix_ffi.paced_simulation._report import UNIT_NS
 from nervix_ffi.paced_simulation._simulation import NEVER, Interval, Simulation
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import LoopbackNode, default_protocol
 
 GRAPH = Path(__file__).with_name("paced_simulation.plexus")
 NXSM_GRAPH = GRAPH.with_suffix(".nspl")
@@ -187,7 +187,8 @@ def main() -> int:
         choose_files(options)
         with contextlib.ExitStack() as stack:
             if options.node:
-                node = stack.enter_context(LoopbackNode(load=GRAPH, protocol="nxel"))
+                graph = NXSM_GRAPH if default_protocol() == "nxsm" else GRAPH
+                node = stack.enter_context(LoopbackNode(load=graph))
                 options.server = node.uri
                 options.username = "default"
                 options.password = "unused"

@@ -2,7 +2,7 @@
 
 from nervix_ffi._util import publish as _publish
 from nervix_ffi.testing._graph import PartialGraphWarning
-from nervix_ffi.testing._node import LoopbackError, LoopbackNode
+from nervix_ffi.testing._node import LoopbackError, LoopbackNode, default_protocol
 from nervix_ffi.testing._server import ScratchDomain
 from nervix_ffi.testing._shop import SHOP_GRAPH, DemoShop
 
@@ -13,6 +13,7 @@ __all__ = [
     "LoopbackNode",
     "PartialGraphWarning",
     "ScratchDomain",
+    "default_protocol",
 ]
 
 _publish(globals())

@@ -21,6 +21,7 @@ from typing import Any
 from nervix_ffi._data.batch import BatchData, to_batch
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._native.lexer import redact
+from nervix_ffi._native.library import library
 from nervix_ffi._plan.outline import Outline
 from nervix_ffi._plexus.statements import Statement
 from nervix_ffi._sync.session import Session, connect
@@ -36,6 +37,9 @@ VARIABLE = "NERVIX_LOOPBACK"
 _CONTROL_TIMEOUT_S = 660.0
 
 _PACKAGED = Path(__file__).resolve().parent.parent / NODE_FILE
+
+#: The demo shop's graph, in the language of each protocol version.
+_SHOP_GRAPHS = Path(__file__).with_name("shop.plexus"), Path(__file__).with_name("shop.nspl")
 
 
 class LoopbackError(Exception):
@@ -67,6 +71,21 @@ def binary() -> Path:
     return path
 
 
+def default_protocol() -> str:
+    """Return the protocol version of a loopback node that is given none.
+
+    That is ``NERVIX_LOOPBACK_PROTOCOL`` if it is set. Otherwise it is ``"nxel"``, or ``"nxsm"``
+    with an official library of generation 1, which reads no other (guide: "Other libraries").
+    """
+    is_older = not library().bundled and library().generation == 1
+    return os.environ.get("NERVIX_LOOPBACK_PROTOCOL") or ("nxsm" if is_older else "nxel")
+
+
+def shop_graph(protocol: str) -> Path:
+    """Return the demo shop's graph for a protocol version. A mixed cluster loads ``nxel``."""
+    return _SHOP_GRAPHS["nxel" not in protocol]
+
+
 class LoopbackNode:
     """An in-memory test double for a Nervix server, in a subprocess that listens on 127.0.0.1.
 
@@ -96,6 +115,7 @@ class LoopbackNode:
             PartialGraphWarning names what does not run. See the guide "Testing".
         start: Whether to start the graph if it has no START.
         protocol: The protocol version, ``"nxel"`` or the older ``"nxsm"``, or one for each node.
+            Defaults to ``default_protocol()``.
         options: Extra command-line arguments for the node.
         timeout: Seconds to wait for the node to start.
 
@@ -132,9 +152,11 @@ class LoopbackNode:
         for option, file in (("--tls-cert", tls_cert), ("--tls-key", tls_key)):
             if file is not None:
                 command += [option, os.fspath(file)]
-        protocol = protocol or os.environ.get("NERVIX_LOOPBACK_PROTOCOL")
-        if protocol:
-            command += ["--protocol", protocol if isinstance(protocol, str) else ",".join(protocol)]
+        protocol = protocol or default_protocol()
+        protocol = protocol if isinstance(protocol, str) else ",".join(protocol)
+        command += ["--protocol", protocol]
+        if load is not None and os.fspath(load) in map(os.fspath, _SHOP_GRAPHS):
+            load = shop_graph(protocol)
         try:
             graph = None if load is None else IsolatedGraph(load, loopback=True, start=start)
         except (OSError, ValueError) as error:

@@ -8,13 +8,14 @@ import math
 import threading
 import time
 from collections.abc import Mapping
-from pathlib import Path
 
+from nervix_ffi._util import Thread
 from nervix_ffi.errors import Error
-from nervix_ffi.testing._node import LoopbackError, LoopbackNode
+from nervix_ffi.testing._node import LoopbackError, LoopbackNode, default_protocol, shop_graph
 
 #: The graph file of the demo shop. Pass it to ``LoopbackNode(load=...)`` for a shop without sales.
-SHOP_GRAPH = Path(__file__).with_name("shop.plexus")
+#: It is in the language of ``default_protocol()``, and a node of the other version accepts it too.
+SHOP_GRAPH = shop_graph(default_protocol())
 
 PRICES_CENTS = {"lamp": 4200, "bulb": 150, "shade": 1900, "cable": 600}
 #: Trimming starts at twice this backlog, which is the most that the node's emitters report.
@@ -42,20 +43,24 @@ class DemoShop(LoopbackNode):
         interval: Seconds between sales.
         prices: The items to sell in rotation, with their prices in cents.
         port: The port to listen on at 127.0.0.1. The default picks a free one.
+        protocol: The protocol version, as for ``LoopbackNode``.
 
     Raises:
         LoopbackError: The node did not start.
     """
 
     def __init__(
-        self, *, interval: float = 1.0, prices: Mapping[str, int] = PRICES_CENTS, port: int = 0
+        self,
+        *,
+        interval: float = 1.0,
+        prices: Mapping[str, int] = PRICES_CENTS,
+        port: int = 0,
+        protocol: str | None = None,
     ) -> None:
         self._stopping = threading.Event()
-        self._seller = threading.Thread(
-            target=self._sell, args=(interval, dict(prices)), name="nervix-demo-shop", daemon=True
-        )
+        self._seller = Thread("nervix-demo-shop", self._sell, interval, dict(prices))
         super().__init__(
-            load=SHOP_GRAPH, protocol="nxel", options=["--listen", f"127.0.0.1:{port}"]
+            load=SHOP_GRAPH, protocol=protocol, options=["--listen", f"127.0.0.1:{port}"]
         )
         self._seller.start()
 
@@ -63,8 +68,7 @@ class DemoShop(LoopbackNode):
         """Stop the sales and the node. Calling it again has no effect."""
         self._stopping.set()
         super().stop()
-        if self._seller.is_alive():
-            self._seller.join()
+        self._seller.join()
 
     def _sell(self, interval: float, prices: Mapping[str, int]) -> None:
         sales = itertools.cycle({"item": item, "cents": cents} for item, cents in prices.items())

@@ -35,6 +35,7 @@ def test_wheel_contents_and_tags(tree: Tree, tmp_path: Path) -> None:
         "nervix-loopback",
         "py.typed",
         "_ffi.pyi",
+        "testing/shop.nspl",
         "testing/shop.plexus",
         "conformance/scenarios/io.report",
         "paced_simulation/paced_simulation.plexus",

@@ -766,6 +766,6 @@ def test_graph_for_the_older_protocol(tmp_path: Path) -> None:
 
 
 def test_own_node_ignores_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE", "LOOPBACK_PROTOCOL"):
+    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE"):
         monkeypatch.setenv(f"NERVIX_{name}", "other")
     assert Driver(tmp_path, "--ticks", "2").finish() == (0, "")

@@ -148,6 +148,6 @@ def test_expected_reports_match_independent_reader(name: str) -> None:
 
 
 def test_own_node_ignores_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE", "LOOPBACK_PROTOCOL"):
+    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE"):
         monkeypatch.setenv(f"NERVIX_{name}", "other")
     assert main(["--node"]) == 0
