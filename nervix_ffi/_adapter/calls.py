@@ -5,10 +5,12 @@ from __future__ import annotations
 import _thread
 import math
 import os
+import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from queue import SimpleQueue
@@ -94,12 +96,13 @@ def new_token(deadline: Deadline) -> CData:
     """Create the token for one call. The caller enforces a deadline that the library refuses."""
     out = Owner("nx_cancel", official.nx_cancel_free)
     seconds = deadline.remaining()
+    # Without its CancelToken, which would keep an interrupted call and its handle alive.
+    state = _Token(Deadline(seconds, None))  # First, so that it expires before the native one.
     if seconds > MAX_DEADLINE_S:
         out.address[0] = official.nx_cancel_new()
     else:
         check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
-    # Without its CancelToken, which would keep an interrupted call and its handle alive.
-    _tokens[out.pointer] = _Token(Deadline(seconds, None))
+    _tokens[out.pointer] = state
     return adopt(out.pointer, _tokens.pop)
 
 
@@ -154,7 +157,8 @@ class _BlockingCall(Call):
         # The margin covers the time since new_token() checked the same deadline.
         is_long = MAX_DEADLINE_S / 2 < self._deadline.remaining() < math.inf
         handles_signals = threading.get_ident() == threading.main_thread().ident
-        worker = _take_worker() if handles_signals or is_long else None
+        # No worker runs during finalization. Ctrl-C can corrupt Thread.is_alive before Python 3.13.
+        worker = None if sys.is_finalizing() or not (handles_signals or is_long) else _take_worker()
         if worker is None:
             self._invoke()
             return
@@ -202,15 +206,14 @@ def _work(calls: SimpleQueue[_BlockingCall]) -> None:
 
 
 def _take_worker() -> SimpleQueue[_BlockingCall] | None:
-    """Return a worker's queue, or None if the interpreter is exiting and may not run it."""
-    if not threading.main_thread().is_alive():
-        return None
-    try:
+    """Return a worker's queue, or None if no thread can start."""
+    with suppress(IndexError):
         return _idle_workers.pop()
-    except IndexError:
-        calls: SimpleQueue[_BlockingCall] = SimpleQueue()
+    calls: SimpleQueue[_BlockingCall] = SimpleQueue()
+    with suppress(RuntimeError):  # Python 3.12 starts no thread in an atexit handler.
         threading.Thread(target=_work, args=[calls], name="nervix-call", daemon=True).start()
         return calls
+    return None
 
 
 def wait(
@@ -231,13 +234,15 @@ def wait(
         call.end()
 
 
-def read_through_outages(read: _Function, *arguments: object) -> None:
+def read_through_outages(read: _Function, source: CData, token: CData, out: CData) -> None:
     """Keep waiting when the official library gives up after its retry timeout."""
     while True:
         started = time.monotonic()
         try:
-            return check(read(*arguments))
-        except (ConnectError, TransportError) as error:
+            return check(read(source, token, out))
+        except (ConnectError, TransportError, DeadlineError) as error:
+            if token in _tokens:  # Unless it has expired, a deadline was the library's own.
+                check_token(token)
             if time.monotonic() - started < MIN_OUTAGE_S:
                 raise
             # A record with the exception would keep the session alive through its traceback.

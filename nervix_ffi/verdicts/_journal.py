@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 from nervix_ffi import BatchData, Error, Producer, Session, Statement, Timestamp, library
-from nervix_ffi._util import call_handler, check_callback, printable_text
+from nervix_ffi._util import Thread, call_handler, check_callback, printable_text
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.errors import ClosedError, DeadlineError, InvalidArgumentError, UnsupportedError
 from nervix_ffi.verdicts._sender import IN_FLIGHT, Sender, is_usable, logger, name_destination
@@ -211,10 +211,8 @@ class WriteJournal:
         self._housekeeping()
         self._is_reporting = True
         self._last_error = ""
-        self._sending = threading.Thread(target=self._send, name="nervix-journal", daemon=True)
-        self._reporting = threading.Thread(
-            target=self._run_handlers, name="nervix-journal-handlers", daemon=True
-        )
+        self._sending = Thread("nervix-journal", self._send)
+        self._reporting = Thread("nervix-journal-handlers", self._run_handlers)
         self._sending.start()
         self._reporting.start()
 
@@ -261,7 +259,7 @@ class WriteJournal:
                     *(self.path, count, kind, oldest),
                 )
 
-    def _join(self, thread: threading.Thread, countdown: Countdown) -> None:
+    def _join(self, thread: Thread, countdown: Countdown) -> None:
         self._file.wake()
         if thread is not threading.current_thread():  # A handler may close the journal.
             thread.join(min(countdown.remaining(), threading.TIMEOUT_MAX))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -134,6 +135,22 @@ def timeouts_paused(until: Callable[[], object] = lambda: True) -> Iterator[None
         yield
     finally:
         resumed.result()
+
+
+@contextmanager
+def interrupting_thread_checks() -> Iterator[None]:
+    """Raise KeyboardInterrupt where it corrupts ``Thread.is_alive``, before Python 3.13."""
+
+    def interrupt(frame: Any, event: str, _: object) -> None:
+        if event == "c_return" and frame.f_code.co_name == "_wait_for_tstate_lock":
+            raise KeyboardInterrupt
+
+    previous = sys.getprofile()
+    sys.setprofile(interrupt)
+    try:
+        yield
+    finally:
+        sys.setprofile(previous)
 
 
 def wait_for_restore(

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import signal
+import sys
+import threading
+import traceback
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from queue import Queue
@@ -13,7 +17,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined, _journal
 from tests.programs.verdicts.helpers import rejection
-from tests.support import TIMEOUT_S, eventually
+from tests.support import TIMEOUT_S, BackgroundCall, eventually
 from tests.support.endpoints import override_reply, rows
 from tests.support.programs import run_python
 
@@ -58,6 +62,36 @@ def test_kind_without_a_handler_is_reported(
         else:
             journal.mark_compensated(journal.find(ids["holds"]))
     assert reported() == ([], [])
+
+
+@pytest.mark.unix
+def test_close_waits_for_a_handler_after_ctrl_c(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    def handle(_: Write) -> None:
+        started.set()
+        eventually(is_joining)
+        signal.pthread_kill(main, signal.SIGINT)
+        release.wait(TIMEOUT_S)
+
+    def is_joining() -> bool:
+        stack = traceback.walk_stack(sys._current_frames()[main])
+        return any(frame.f_code.co_name == "join" for frame, _ in stack)
+
+    main = threading.get_ident()
+    started, release = threading.Event(), threading.Event()
+    journal = WriteJournal(path)
+    journal.add_compensation("hold", handle)
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
+    journal.submit(quick, rows(1), kind="hold")
+    assert started.wait(TIMEOUT_S)
+    with pytest.raises(KeyboardInterrupt):
+        journal.close()
+    close = BackgroundCall(journal.close)
+    was_waiting = close.is_running_after(0.5)
+    release.set()
+    close.result()
+    assert was_waiting
 
 
 def test_listener_is_called_once_across_restarts(
