@@ -211,6 +211,8 @@ class ClosedError(Error):
 class SubscriptionEndedError(ClosedError):
     """The server ended a subscription because its relay was dropped or changed. Subscribe again.
 
+    With another library, too many unread rows or an error in reading them also end a subscription.
+
     Attributes:
         reason: The server's reason, or None if the library does not report it.
     """

@@ -53,10 +53,9 @@ def _new_options(settings: Settings, credentials: tuple[object, ...]) -> CData:
         check(official.nx_connect_options_timeout(options, _TIMEOUT_KINDS[name], milliseconds))
     if settings.username is not None:
         check(official.nx_connect_options_basic_auth(options, *credentials))
-    secure = [server.lower().startswith("https:") for server in settings.servers]
-    if secure[0]:  # Never follow a redirect from https to http.
+    if settings.servers[0].lower().startswith("https:"):  # Never follow a redirect to http.
         check(official.nx_connect_options_tls_requirement(options, _TLS_REQUIRED))
-    if any(secure):
+    if any(server.lower().startswith("https:") for server in settings.servers):
         pem = _system_certificates() if settings.ca_file is None else _read_ca(settings.ca_file)
         check(official.nx_connect_options_ca_certificate(options, pem, len(pem)))
     return options

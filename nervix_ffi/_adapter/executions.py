@@ -84,21 +84,17 @@ class Transaction:
         self.abandoned: Execution | None = None
         self._commit: Execution | None = None
         self._begun = 0
-        #: A refusal does not say whether the transaction has failed, expired or was taken over.
-        self._refusals = 0
-        #: How many of them it is known to have survived.
-        self._survived = 0
+        #: Whether a COMMIT or REVERT did not complete, and may have ended it all the same.
+        self._may_have_ended = False
 
     def run(self, execution: Execution, token: CData, out: CData | None = None) -> bool:
         """Run a command, and return whether it completed."""
         if execution.disposition == Disposition.COMPLETED:  # It only recovers its outcome.
             return execution.run(token, out)
-        if execution.transaction is not None and execution.disposition is None:
-            self._check_open(execution, token)
         if execution.disposition is None:
+            self._check_open(execution, token)
             execution.begun = self._begun
         elif self.begin and execution.begun != self._begun:
-            self._refusals += 1
             return execution.run(token, out)  # Its outcome is about an earlier transaction.
         if execution.kind == "COMMIT":
             self._commit = execution
@@ -111,7 +107,9 @@ class Transaction:
 
     def _record(self, execution: Execution, completed: bool) -> None:
         if not completed:
-            self._refusals += 1
+            # A stale preview leaves it open, and asking would refresh that preview (X-4).
+            if execution.disposition not in (None, Disposition.PREVIEW_STALE):
+                self._may_have_ended |= bool({"COMMIT", "REVERT"} & {*execution.boundaries})
             if execution.kind == "REVERT" and execution.disposition == Disposition.FAILED:
                 self.abandoned = self.abandoned or self.begin  # It may or may not be gone.
         elif execution.boundaries:
@@ -122,27 +120,28 @@ class Transaction:
                 execution.has_ended = False
                 self._commit = None
                 self._begun += 1
-                self._survived = self._refusals
+                self._may_have_ended = False
 
-    def is_open(self, token: CData) -> bool:
-        """Return whether the session holds a transaction. After a refusal, ask the server."""
-        begin, refusals = self.begin, self._refusals
-        if begin is None:
-            return False
-        if refusals != self._survived:
-            if not Execution(begin.session, "DESCRIBE TRANSACTION;").run(token):
-                return False
-            self._survived = refusals
-        return True
+    def is_open(self, token: CData, *, ask: bool = False) -> bool:
+        """Return whether a transaction is open. Only asking shows one that expired in an outage."""
+        if (begin := self.begin) is None or not (ask or self._may_have_ended):
+            return begin is not None
+        is_held = Execution(begin.session, "DESCRIBE TRANSACTION;").run(token)
+        if self._may_have_ended and not is_held and self.begin is begin:
+            begin.has_ended = True
+            self.begin = None
+        self._may_have_ended = False
+        return is_held
 
     def _check_open(self, execution: Execution, token: CData) -> None:
         """Keep a command from running outside its transaction, or in another one."""
-        is_ending = execution.kind in ("COMMIT", "REVERT")
-        # Without a transaction, the library itself refuses to end one.
-        begin = self.begin
-        is_own = begin.command.reference == execution.transaction if begin else is_ending
-        if not (is_own and (is_ending or self.is_open(token))):
-            raise InvalidArgumentError("the transaction has ended; begin a new one")
+        may_run = execution.kind in BOUNDARIES or self.is_open(token, ask=True)
+        if begin := self.begin:
+            may_run &= execution.transaction in (None, begin.command.reference)
+        else:  # The library itself refuses to end a transaction that it does not hold.
+            may_run = execution.transaction is None or execution.kind in ("COMMIT", "REVERT")
+        if not may_run:
+            raise InvalidArgumentError("the transaction has ended; revert it, and begin a new one")
 
     def end_abandoned(self, token: CData) -> None:
         """Recover an uncertain BEGIN or COMMIT (X-5), and revert what is then still open."""
@@ -155,7 +154,5 @@ class Transaction:
             self.run(last := Execution(begin.session, "REVERT;"), token)
         if last.is_uncertain or (self.begin is begin and self.is_open(token)):
             raise DeadlineError("the session could not end its last transaction yet; try again")
-        if self.begin is begin:
-            self.begin = None
         begin.has_ended = True
         self.abandoned = None

@@ -193,11 +193,9 @@ class SessionState:
         if self.transaction.abandoned or self.unwanted:
             with self.exclusively(token):
                 self.transaction.end_abandoned(token)
-                # An open transaction refuses them (L-3), so they stay for later.
-                while self.unwanted and (
-                    self.execute(self.unwanted[0], token) or not self.transaction.begin
-                ):
-                    self.unwanted.popleft()
+                while self.unwanted and not self.transaction.is_open(token):  # L-3
+                    if self.execute(self.unwanted[0], token) or not self.transaction.begin:
+                        self.unwanted.popleft()
         return NULL
 
     def clean_up_later(self) -> None:

@@ -41,11 +41,11 @@ from nervix_ffi.errors import (
     UncertainError,
 )
 
-#: As in the bundled library. Beyond it the thread stops reading, and the library overflows.
+#: As in the bundled library. Beyond it the subscription ends: pausing could lose the overflow.
 MAX_UNREAD_BYTES = 32 << 20
 EVENT_OVERHEAD_BYTES = 512
 
-#: How often the thread checks for room, or tries to subscribe again after an overflow.
+#: How often the thread tries to subscribe again after an overflow.
 POLL_INTERVAL_S = 0.05
 
 #: A BEGIN whose outcome has not arrived yet can cause a few refusals of that attempt.
@@ -69,8 +69,8 @@ class _Queue:
     #: Not after the first unread event.
     first: _Link
     last: _Link
-    #: The error that ended the thread.
-    error: Error | None = None
+    #: The message of the error that ended the thread.
+    error: str | None = None
 
 
 class EmulatedCursor(Cursor):
@@ -149,7 +149,7 @@ class EmulatedCursor(Cursor):
         if not self._is_closed:
             arrived[0] = position < queue.last.end
             if not arrived[0] and queue.error is not None:
-                raise queue.error
+                raise SubscriptionEndedError(f"the subscription ended: {queue.error}")
         return NULL
 
     def close(self) -> None:
@@ -215,14 +215,14 @@ def _follow(state: SessionState, create: Execution, feed: Feed, queue: _Queue) -
     try:
         while feed.is_open and is_open(state.pointer):
             if queue.last.total_bytes - queue.first.total_bytes > MAX_UNREAD_BYTES:
-                time.sleep(POLL_INTERVAL_S)
-            elif (kind := _receive(state, feed, queue)) == EventKind.CONSUMER_OVERFLOW:
+                raise Error(f"over {MAX_UNREAD_BYTES >> 20} MiB were unread; subscribe again")
+            if (kind := _receive(state, feed, queue)) == EventKind.CONSUMER_OVERFLOW:
                 _resubscribe(state, create, feed)
             elif kind == EventKind.ENDED:
                 break
     except Error as error:
         if feed.is_open:
-            queue.error = error.with_traceback(None)  # The traceback would keep the session alive.
+            queue.error = str(error)
     finally:
         state.abandon_subscription(feed.name)
         feed.has_stopped = True
@@ -260,5 +260,5 @@ def _resubscribe(state: SessionState, create: Execution, feed: Feed) -> None:
                     return
                 refusals += 1
         if refusals == MAX_REFUSALS:
-            raise SubscriptionEndedError("the subscription overflowed, and cannot reopen")
+            raise Error("it overflowed, and cannot reopen")
         time.sleep(POLL_INTERVAL_S)
