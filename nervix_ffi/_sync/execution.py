@@ -10,7 +10,7 @@ from functools import partial
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.lexer import redact
-from nervix_ffi._native.library import CData, lib
+from nervix_ffi._native.library import CData, lib, library
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import call_with_outputs, require
 from nervix_ffi._native.owner import Owner
@@ -21,7 +21,15 @@ from nervix_ffi._results.outcome_reader import read_outcome
 from nervix_ffi._sync.concurrency import INTERRUPTIONS
 from nervix_ffi._util.callbacks import call_back, check_callback
 from nervix_ffi._util.pickling import Uncopyable, annotate
-from nervix_ffi.errors import ClosedError, Error, ProtocolError
+from nervix_ffi.enums import Disposition
+from nervix_ffi.errors import (
+    ClosedError,
+    ConnectError,
+    Error,
+    ProtocolError,
+    TransportError,
+    UncertainError,
+)
 
 
 class Execution(Uncopyable):
@@ -34,7 +42,7 @@ class Execution(Uncopyable):
     COMPLETED True
 
     Get one from ``Session.prepare``, or from ``error.execution`` after an interrupted call. Running
-    a BACKUP again downloads its archive again (B-8), and a RESTORE streams it again (B-10).
+    a BACKUP again retries a failed download (B-8), and a RESTORE streams its archive again (B-10).
 
     Client-side statements (USE, LIST DOMAINS, subscriptions and clocks) take effect again once
     their outcome has been returned.
@@ -49,6 +57,8 @@ class Execution(Uncopyable):
         self._recovered = recovered
         #: Whether a run has begun on an open session, this one or an earlier one.
         self._has_begun = recovered
+        #: Whether a run has left its effect unknown, and no later one has returned an outcome.
+        self._is_uncertain = False
         #: Called with each outcome of the command.
         self._on_outcome: Callable[[Outcome], object] | None = None
         self.query = query
@@ -125,8 +135,18 @@ class Execution(Uncopyable):
                 raise command_error(outcome, recovered=self._recovered)
             return outcome
         except BaseException as error:
+            is_outage = isinstance(error, (ConnectError, TransportError))
+            if is_outage and self._is_uncertain and not library().bundled:
+                # The official library judges only the current run.
+                raise self._restate_as_uncertain(error) from error
             self._attach_to(error)
+            self._is_uncertain |= isinstance(error, UncertainError) or not isinstance(error, Error)
             raise
+
+    def _restate_as_uncertain(self, error: BaseException) -> UncertainError:
+        uncertain = UncertainError(f"an earlier run may have taken effect: {error}")
+        self._attach_to(uncertain)
+        return uncertain
 
     def _begin_run(self) -> None:
         self._session.require_open()
@@ -153,6 +173,7 @@ class Execution(Uncopyable):
 
     def _read_outcome(self, pointer: CData) -> Outcome:
         outcome = read_outcome(pointer, self.query, self.line)
+        self._is_uncertain = outcome.disposition == Disposition.OUTCOME_UNKNOWN
         if self._on_outcome is not None:
             self._on_outcome(outcome)
         return outcome

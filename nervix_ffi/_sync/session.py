@@ -723,6 +723,9 @@ class Session(Uncopyable):
 
         This can take the first events of a subscription that another thread is still opening.
 
+        With the official library, an overflow ends a subscription's delivery. If the connection is
+        lost before you have read that overflow, nothing reports it. Prefer ``subscribe`` there.
+
         Args:
             timeout: Seconds to wait. None waits forever.
             cancel: A token that ends the wait.
