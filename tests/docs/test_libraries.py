@@ -18,7 +18,8 @@ PROGRAMS = {"script": ["-c", blocks("README.md", "python")[0]], "demo": ["exampl
 
 @cache
 def run(name: str, library: str) -> str:
-    result = run_python(*PROGRAMS[name], NERVIX_CLIENT_LIBRARY=library)
+    """Run a program on the node that it picks. An imitation reads only one protocol version."""
+    result = run_python(*PROGRAMS[name], NERVIX_CLIENT_LIBRARY=library, NERVIX_LOOPBACK_PROTOCOL="")
     assert (result.returncode, result.stderr) == (0, "")
     return result.stdout
 
@@ -29,7 +30,7 @@ def watch(file_format: str, library: str) -> str:
     graph = SHOP_GRAPH.read_text().partition("CREATE SCHEMA")[0]
     graph += f"CREATE SCHEMA sale ({fields}); CREATE RELAY sales SCHEMA sale UNBRANCHED; START;"
     rows = [{"item": "lamp", "cents": n, "at": Timestamp(1), "share": 0.5} for n in (None, 1, 2)]
-    with LoopbackNode(load=graph) as node:
+    with LoopbackNode(load=graph, protocol="nxsm") as node:
         command = "-m", "nervix_ffi.cli", "-d", "shop", "watch", "sales", "-n2", "-f", file_format
         with start_python(*command, NERVIX_SERVER=node.uri, NERVIX_CLIENT_LIBRARY=library) as run:
             try:

@@ -753,7 +753,10 @@ def test_truncated_line_is_dropped(tmp_path: Path) -> None:
     assert os.path.getsize(path) == len(path.read_bytes())
 
 
-def test_run_on_official_library(tmp_path: Path, imitation: Path) -> None:
+def test_run_on_official_library(
+    tmp_path: Path, imitation: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("NERVIX_LOOPBACK_PROTOCOL", raising=False)
     driver = Driver(tmp_path, "--library", str(imitation), "--ticks", "12", "--inspect-every", "6")
     assert driver.finish() == (0, "")
     assert driver.summary()["effects"] == 36

@@ -9,15 +9,18 @@ import importlib
 import itertools
 import signal
 import sys
+import threading
 import time
 import weakref
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import nullcontext, suppress
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-from tests.abi.libraries.imitation import GENERATIONS
+from tests.abi.libraries.imitation import GENERATIONS, PROTOCOLS
 from tests.abi.libraries.test_portable import find_schemas
 from tests.support import TIMEOUT_S, BackgroundCall, eventually, wait
 from tests.support.programs import program, run_python
@@ -25,6 +28,7 @@ from tests.support.programs import program, run_python
 pytestmark = pytest.mark.parametrize("nervix", GENERATIONS, indirect=True)
 
 ROWS = [{"item": "lamp", "cents": 4200}]
+OUTAGE_ERRORS = ["ConnectError", "TransportError", "DeadlineError"]
 
 
 def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session: Any) -> None:
@@ -96,10 +100,21 @@ def test_deadline_beyond_the_limit(nervix: Any, session: Any, monkeypatch: Any) 
         BackgroundCall(lambda: session.next_event(timeout=0.01)).result()
 
 
+@pytest.fixture
+def outages(nervix: Any, error: str) -> Iterator[ctypes.c_int]:
+    """The number of the library's next calls that fail with the error of that name."""
+    library = ctypes.CDLL(nervix.library().path)
+    kind = nervix.enums.ErrorKind[error.removesuffix("Error").upper()]
+    ctypes.c_int.in_dll(library, "imitation_outage_kind").value = kind
+    count = ctypes.c_int.in_dll(library, "imitation_outages")
+    yield count
+    count.value = 0
+
+
+@pytest.mark.parametrize("error", OUTAGE_ERRORS)
 def test_reads_outlast_an_outage(
-    nervix: Any, node: LoopbackNode, session: Any, monkeypatch: Any
+    nervix: Any, node: LoopbackNode, session: Any, monkeypatch: Any, outages: Any, error: str
 ) -> None:
-    outages = ctypes.c_int.in_dll(ctypes.CDLL(nervix.library().path), "imitation_outages")
     session.execute("CREATE SUBSCRIPTION watch TO sales;")
     with session.open_consumer("ledger") as ledger:
         session.run_script("USE simulation; ATTACH DOMAIN CLOCK;")
@@ -107,11 +122,73 @@ def test_reads_outlast_an_outage(
         for read in (session.next_event, session.next_clock_event, lambda: ledger.next().ack()):
             outages.value = 3
             monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 3600)
-            with pytest.raises(nervix.ConnectError):
+            with pytest.raises(getattr(nervix, error)):
                 read()
             monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 0)
             read()
             assert outages.value == 0
+
+
+@pytest.mark.parametrize("error", OUTAGE_ERRORS)
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_outage_never_ends_a_loop_quietly(
+    nervix: Any, node: LoopbackNode, session: Any, monkeypatch: Any, outages: Any, is_refused: bool
+) -> None:
+    monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 3600 if is_refused else 0)
+    outcome = session.execute("CREATE SUBSCRIPTION watch TO sales;")
+    outages.value = 1
+    with session.subscription(outcome) as sales:
+        node.publish("sales", ROWS, domain="shop")
+        with pytest.raises(nervix.SubscriptionEndedError) if is_refused else nullcontext():
+            assert next(sales.rows()) == ROWS[0]
+
+
+@pytest.mark.parametrize("error", ["ConnectError", "TransportError"])
+@pytest.mark.parametrize("query", ["CREATE SCHEMA late (n I64);", "COMMIT;"])
+def test_failed_rerun_stays_uncertain(
+    nervix: Any, node: LoopbackNode, session: Any, outages: Any, error: str, query: str
+) -> None:
+    if query == "COMMIT;":
+        session.execute("BEGIN;")
+    execution = session.prepare(query)
+    outages.value = 1
+    with pytest.raises(getattr(nervix, error)):
+        execution.run()
+    node.control("delay", kind="CommandRequest", when="after")
+    cancel = nervix.CancelToken()
+    run = BackgroundCall(lambda: execution.run(cancel=cancel))
+    wait(node, held=1)
+    cancel.trigger()
+    with pytest.raises(nervix.UncertainError):
+        run.result()
+    node.control("release")
+    for _ in range(2):
+        outages.value = 1
+        with pytest.raises(nervix.UncertainError) as caught:
+            execution.run()
+    assert caught.value.execution.run().completed
+
+
+def test_clean_up_sends_nothing_in_a_transaction(
+    nervix: Any, node: LoopbackNode, session: Any
+) -> None:
+    """The library would send the DELETE, which L-3 forbids."""
+    executions = nervix._adapter.executions.Execution
+    sales = session.subscribe("sales")
+    with session.transaction() as transaction:
+        with patch.object(executions, "run", autospec=True, side_effect=executions.run) as run:
+            sales.close()
+            eventually(lambda: sales._cursor._feed.has_stopped)
+            transaction.execute("CREATE SCHEMA note (text STRING);")
+        assert "DELETE SUBSCRIPTION" not in [call.args[0].kind for call in run.call_args_list]
+
+
+def test_call_runs_in_place_if_no_thread_can_start(
+    nervix: Any, session: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(nervix._adapter.calls, "_idle_workers", [])
+    with patch.object(threading.Thread, "start", side_effect=RuntimeError):
+        assert session.execute("SHOW CLUSTER STATUS;").completed
 
 
 def test_interrupted_subscribe_is_uncertain(nervix: Any, node: LoopbackNode, session: Any) -> None:
@@ -271,9 +348,31 @@ def test_unread_events_are_bounded(
         for _ in range(40):
             node.publish("sales", ROWS, domain="shop")
             eventually(lambda: sales._cursor._queue.last.end)  # An overflow would drop the first.
-        session.execute("SHOW CLUSTER STATUS;")
-        assert sales.next(timeout=TIMEOUT_S).rows() == ROWS
-        assert sales.next(timeout=TIMEOUT_S).kind.name == "CONSUMER_OVERFLOW"
+        wait(node, subscriptions={"exactly": 0})
+        node.control("cut")
+        rows = sales.rows()
+        assert next(rows) == ROWS[0]
+        for read in (rows.__next__, sales.next):
+            with pytest.raises(nervix.SubscriptionEndedError, match="unread"):
+                read()
+
+
+def test_imitation_reads_one_protocol_version(nervix: Any) -> None:
+    (other,) = {"nxsm", "nxel"} - {PROTOCOLS[nervix.library().generation]}
+    with LoopbackNode(protocol=other) as node, pytest.raises(nervix.ConnectError):
+        nervix.connect(node.uri, timeout=TIMEOUT_S)
+
+
+def test_imitation_loses_an_unread_overflow(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    session.execute("CREATE SUBSCRIPTION watch TO sales;")
+    node.publish("sales", [{"item": "x" * (2 << 20), "cents": 1}], domain="shop")
+    wait(node, frames={"out": {"SubscriptionRows": 1}})
+    session.execute("SHOW CLUSTER STATUS;")
+    node.control("cut")
+    session.execute("SHOW CLUSTER STATUS;")
+    node.publish("sales", ROWS, domain="shop")
+    with pytest.raises(nervix.DeadlineError):
+        session.next_event(timeout=0.1)
 
 
 @pytest.mark.parametrize(("events", "overflows"), [(32, False), (33, True)])

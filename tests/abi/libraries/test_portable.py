@@ -9,7 +9,7 @@ import signal
 import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,7 @@ import pytest
 import trustme
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-from tests.support import TIMEOUT_S, BackgroundCall, wait
+from tests.support import TIMEOUT_S, BackgroundCall, interrupting_thread_checks, wait
 from tests.support.plexus import for_protocol
 
 ROWS = [{"item": "lamp", "cents": 4200}, {"item": "h\u00e9\0", "cents": -(2**63)}]
@@ -475,12 +475,43 @@ def test_timeout_then_recovery(nervix: Any, node: LoopbackNode, session: Any) ->
         session.next_event(timeout=0.01)
 
 
+@pytest.mark.parametrize("end", ["token", "loss"])
+@pytest.mark.parametrize("kind", ["Command", "SubmitBatch", "SettleEmitterBatch"])
+def test_ended_wait_for_an_outcome_is_uncertain(
+    nervix: Any, node: LoopbackNode, session: Any, kind: str, end: str
+) -> None:
+    with session.open_producer("till") as till, session.open_consumer("ledger") as ledger:
+        node.publish("sales", ROWS, domain="shop")
+        with closing(ledger.next(timeout=TIMEOUT_S)) as delivery:
+            call = {
+                "Command": partial(session.execute, "CREATE SCHEMA late (n I64);"),
+                "SubmitBatch": partial(till.send, ROWS),
+                "SettleEmitterBatch": delivery.ack,
+            }[kind]
+            node.control("delay", kind=f"{kind}Request", when="after")
+            cancel = nervix.CancelToken()
+            waiting = BackgroundCall(lambda: call(cancel=cancel))
+            wait(node, held=1)
+            if end == "token":
+                cancel.trigger()
+            elif kind == "Command":  # It would outlast a lost connection.
+                session.close()
+            else:
+                node.control("cut")
+            with pytest.raises(nervix.UncertainError):
+                waiting.result()
+            node.control("release")
+
+
 def test_ctrl_c(node: LoopbackNode, session: Any) -> None:
     def interrupt() -> None:
         wait(node, parked_reads=1)
         signal.raise_signal(signal.SIGINT)
 
     with session.open_consumer("ledger") as ledger:
+        with suppress(KeyboardInterrupt), interrupting_thread_checks():  # An earlier Ctrl-C.
+            session.execute("SHOW CLUSTER STATUS;")
+        assert threading.main_thread().is_alive()
         threading.Thread(target=interrupt).start()
         with pytest.raises(KeyboardInterrupt):
             ledger.next()

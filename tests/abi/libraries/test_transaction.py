@@ -71,6 +71,60 @@ def test_nothing_runs_outside_an_expired_transaction(
     assert find_schemas(session, "one", "two", "three") == []
 
 
+@pytest.mark.parametrize("form", ["block", "session in a block", "script", "BEGIN"])
+def test_nothing_runs_outside_a_transaction_that_expired_in_an_outage(
+    nervix: Any, node: LoopbackNode, session: Any, form: str
+) -> None:
+    def expire(*_: object) -> None:
+        node.control("transaction", action="expire")
+        node.control("cut")
+        wait(node, frames={"out": {"AttachOutcome": 1}})
+
+    def run() -> None:
+        if form == "script":
+            session.run_script(f"BEGIN; {create('lost')} COMMIT;", on_outcome=expire)
+        elif form == "BEGIN":
+            session.execute("BEGIN;")
+            expire()
+            with pytest.raises(nervix.Error):
+                session.execute(create("lost"))
+            try:
+                session.execute(create("lost"))
+            finally:
+                session.execute("REVERT;", check=False)
+        else:
+            with session.transaction() as transaction:
+                expire()
+                (transaction if form == "block" else session).execute(create("lost"))
+
+    # The subscription makes the library reconnect.
+    with session.subscribe("sales"), pytest.raises(nervix.Error):
+        run()
+    session.execute(create("later"))
+    assert find_schemas(session, "lost", "later") == ["later"]
+
+
+def test_session_continues_after_a_failed_commit(session: Any) -> None:
+    session.execute("BEGIN;")
+    session.execute("CREATE RELAY broken SCHEMA missing UNBRANCHED;")
+    session.execute(create("reverted"))
+    assert not session.execute("COMMIT;", check=False).completed
+    session.execute(create("later"))
+    assert find_schemas(session, "reverted", "later") == ["later"]
+
+
+def test_stale_preview_is_not_refreshed_by_itself(node: LoopbackNode, session: Any) -> None:
+    sales = session.subscribe("sales")
+    with session.transaction() as transaction:
+        sales.close()  # Its deletion waits for the transaction's end.
+        transaction.execute(create("mine"))
+        node.control("execute", domain="shop", statement=create("theirs"))
+        for _ in range(2):
+            assert session.execute("COMMIT;", check=False).disposition.name == "PREVIEW_STALE"
+        transaction.describe()
+    assert find_schemas(session, "mine") == ["mine"]
+
+
 def test_block_raises_if_its_session_was_closed(nervix: Any, session: Any) -> None:
     with pytest.raises(nervix.ClosedError), session.transaction():
         session.close()

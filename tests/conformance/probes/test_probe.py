@@ -79,7 +79,10 @@ def test_rows_probe_on_other_relays(name: str) -> None:
 @pytest.mark.integration
 @pytest.mark.rule("B-6", "R-5")
 @pytest.mark.parametrize("name", PROBES)
-def test_probe_on_official_library(name: str, imitation: Path) -> None:
+def test_probe_on_official_library(
+    name: str, imitation: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("NERVIX_LOOPBACK_PROTOCOL", raising=False)
     result = run_program(name, "--node", "--library", str(imitation))
     assert (result.returncode, result.stderr) == (0, "")
     assert result.stdout == golden.expected_report(name)

@@ -251,10 +251,11 @@ def test_hints_after_a_bad_row_work(nervix: Nervix, tmp_path: Path) -> None:
     assert json.loads(nervix(*load, "--skip", 17_001, "--json").stdout)["rows"] == 1
 
 
-def test_csv_quickstart(started: Started, nervix: Nervix, tmp_path: Path) -> None:
+@pytest.mark.parametrize("protocol", ["nxel", "nxsm"])
+def test_csv_quickstart(started: Started, nervix: Nervix, tmp_path: Path, protocol: str) -> None:
     path = tmp_path / "bike trips.csv"
     path.write_text("day;Station name;minutes\n2024-05-01;Harbour;12.5\n2024-05-02;Mill;\n")
-    trial = started("node", path, "--port", 0, "--json")
+    trial = started("node", path, "--port", 0, "--json", NERVIX_LOOPBACK_PROTOCOL=protocol)
     assert trial.stdout is not None
     server = json.loads(trial.stdout.readline())["server"]
     watcher = started("watch", "bike_trips", "-n", 2, NERVIX_SERVER=server)

@@ -1,8 +1,44 @@
 """The demo shop."""
 
+from pathlib import Path
+
 import pytest
 
-from nervix_ffi.testing import DemoShop
+from nervix_ffi.testing import SHOP_GRAPH, DemoShop, LoopbackNode
+from tests.support import TIMEOUT_S
+from tests.support.plexus import for_protocol
+from tests.support.programs import ROOT
+
+
+@pytest.mark.parametrize(
+    "graph", [SHOP_GRAPH, ROOT / "examples/flights.plexus"], ids=["shop", "flights"]
+)
+def test_both_languages_have_the_same_graph(graph: Path) -> None:
+    newer, older = (graph.with_suffix(suffix).read_text("utf-8") for suffix in (".plexus", ".nspl"))
+    assert older == for_protocol(newer, "nxsm")
+
+
+@pytest.mark.parametrize(
+    ("variable", "argument", "identifier"),
+    [
+        ("", None, b"NXEL"),
+        ("nxsm", None, b"NXSM"),
+        ("", "nxsm", b"NXSM"),
+        ("nxsm", "nxel", b"NXEL"),
+    ],
+)
+def test_protocol_version(
+    monkeypatch: pytest.MonkeyPatch, variable: str, argument: str | None, identifier: bytes
+) -> None:
+    monkeypatch.setenv("NERVIX_LOOPBACK_PROTOCOL", variable)
+    with DemoShop(interval=0.05, protocol=argument) as shop, shop.connect() as session:
+        assert session.subscribe("sales").next(timeout=TIMEOUT_S).frame[4:8] == identifier
+
+
+@pytest.mark.parametrize("protocol", ["nxsm", "nxel", ["nxsm", "nxel", "nxsm"]], ids=str)
+@pytest.mark.parametrize("suffix", [".plexus", ".nspl"])
+def test_graph_loads_on_every_node(protocol: str | list[str], suffix: str) -> None:
+    LoopbackNode(3, load=SHOP_GRAPH.with_suffix(suffix), protocol=protocol).stop()
 
 
 def test_shop_keeps_working_without_a_consumer() -> None:
