@@ -18,7 +18,7 @@ int connect(int socket, const struct sockaddr *address, socklen_t length) {
   return -1;
 }
 
-/* It also reads only one protocol version, so this spoils the other one's frames, except in TLS. */
+/* It also reads only one protocol version, so this corrupts the other's frames, except in TLS. */
 ssize_t recv(int socket, void *buffer, size_t capacity, int flags) {
   ssize_t size = syscall(SYS_recvfrom, socket, buffer, capacity, flags, NULL, NULL);
   const char *foreign = GENERATION == 1 ? "NXEL" : "NXSM";
