@@ -639,7 +639,7 @@ def test_report_omits_the_password_of_a_url(
     tmp_path: Path, imitations: dict[int, Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NERVIX_CLIENT_LIBRARY", str(imitations[3]))
-    with LoopbackNode(load=GRAPH, password="sesame") as node:
+    with LoopbackNode(load=GRAPH, password="sesame", protocol="nxel") as node:
         host = node.uri.removeprefix("http://")
         url = f"nervix://default:sesame@{host}"
         driver = Driver(tmp_path, "--ticks", "0", "--server", url, node=node)
