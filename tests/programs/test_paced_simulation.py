@@ -639,7 +639,7 @@ def test_report_omits_the_password_of_a_url(
     tmp_path: Path, imitations: dict[int, Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NERVIX_CLIENT_LIBRARY", str(imitations[3]))
-    with LoopbackNode(load=GRAPH, password="sesame") as node:
+    with LoopbackNode(load=GRAPH, password="sesame", protocol="nxel") as node:
         host = node.uri.removeprefix("http://")
         url = f"nervix://default:sesame@{host}"
         driver = Driver(tmp_path, "--ticks", "0", "--server", url, node=node)
@@ -753,7 +753,10 @@ def test_truncated_line_is_dropped(tmp_path: Path) -> None:
     assert os.path.getsize(path) == len(path.read_bytes())
 
 
-def test_run_on_official_library(tmp_path: Path, imitation: Path) -> None:
+def test_run_on_official_library(
+    tmp_path: Path, imitation: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("NERVIX_LOOPBACK_PROTOCOL", raising=False)
     driver = Driver(tmp_path, "--library", str(imitation), "--ticks", "12", "--inspect-every", "6")
     assert driver.finish() == (0, "")
     assert driver.summary()["effects"] == 36
@@ -766,6 +769,6 @@ def test_graph_for_the_older_protocol(tmp_path: Path) -> None:
 
 
 def test_own_node_ignores_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE", "LOOPBACK_PROTOCOL"):
+    for name in ("SERVER", "DOMAIN", "USERNAME", "PASSWORD", "CA_FILE"):
         monkeypatch.setenv(f"NERVIX_{name}", "other")
     assert Driver(tmp_path, "--ticks", "2").finish() == (0, "")
