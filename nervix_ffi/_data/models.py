@@ -183,7 +183,7 @@ def as_dict(row: Any, is_ignored: Callable[[Any], bool] | None = None) -> dict[A
         if layout is None:
             if not isinstance(row, Mapping):
                 return None
-            if is_ignored is None or isinstance(row, dict):
+            if is_ignored is None or model.__iter__ is dict.__iter__:
                 return dict(row)
             return {key: None if is_ignored(key) else row[key] for key in row}
         ignored = set(filter(is_ignored, layout.names)) if is_ignored else ()

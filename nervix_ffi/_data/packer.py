@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import struct
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
 from datetime import timedelta
 from functools import lru_cache, partial
 from itertools import takewhile
@@ -96,6 +96,8 @@ class RowPacker:
         """Copy the rows of an iterable, which may reuse one object for all of them."""
         if isinstance(data, (str, bytes)) or not isinstance(data, Iterable) or is_row(data):
             raise TypeError(f"pass a list of rows or Arrow data, not {type(data).__name__}")
+        if is_foreign_row(data):
+            raise not_a_row(data, "pass a list of rows; this one")
         rows: list[Any] = []
         items: Iterable[object] = data
         if type(data) is list:  # The row that stops this can be read again, to find the error.
@@ -125,16 +127,19 @@ class RowPacker:
         return batch.pointer
 
 
+def is_foreign_row(item: object) -> bool:
+    """Return whether an item that is no dict or model still is one row, as from a database."""
+    kind = type(item)
+    has_keys = hasattr(kind, "keys") and not hasattr(kind, "columns")  # Not a table.
+    return hasattr(kind, "_asdict") or (has_keys and isinstance(item, Sized))
+
+
 def not_a_row(item: Any, subject: str = "the row") -> TypeError:
     """Return the error for an item that ``pack`` does not take, with the way to convert it."""
-    kind = type(item)
-    message = f"{subject} is of type {kind.__name__}, not a dict or model"
-    if hasattr(kind, "_asdict"):
-        conversion = "row._asdict()"
-    elif hasattr(kind, "keys") and not hasattr(kind, "columns"):  # Not a table.
-        conversion = "dict(row)"
-    else:
+    message = f"{subject} is of type {type(item).__name__}, not a dict or model"
+    if not is_foreign_row(item):
         return TypeError(message)
+    conversion = "row._asdict()" if hasattr(type(item), "_asdict") else "dict(row)"
     return TypeError(f"{message}; pass {conversion}, which keeps one column of each name")
 
 

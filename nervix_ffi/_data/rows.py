@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import inspect
+import math
 import sys
 from collections.abc import Callable
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from operator import attrgetter
 from types import NoneType
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, get_args, get_origin
 
-from nervix_ffi._data.models import as_dict, find_layout, is_secret
+from nervix_ffi._data.models import as_dict, find_layout, is_secret, pydantic_fields
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._util.times import Duration, Timestamp, date_ns, measure_time
 
@@ -82,7 +84,10 @@ def _unwrap(value: Any) -> Any:
 
 
 def _is_huge_array(value: Any) -> bool:
-    return type(value).__module__ == "numpy" and getattr(value, "size", 0) > _MAX_ARRAY_SIZE
+    if type(value).__module__ != "numpy":
+        return False
+    lists = math.prod(max(length, 1) for length in getattr(value, "shape", ()))
+    return lists > _MAX_ARRAY_SIZE or getattr(value, "nbytes", 0) > 16 * _MAX_ARRAY_SIZE
 
 
 def find_readers(kind: Any) -> tuple[Callable[[Any], Any] | bool, Callable[[Any], Description]]:
@@ -137,7 +142,7 @@ def describe(value: Any) -> Description:
     if is_secret(value):
         return _describe_secret(value)
     if getattr(kind, "__pydantic_root_model__", False):
-        return b"P", value.root
+        return model_tags(kind), value.root
     if isinstance(value, (list, tuple)):
         return b"", list(value)
     if (nested := as_dict(value)) is not None:
@@ -151,9 +156,27 @@ def describe(value: Any) -> Description:
     return (b"Z", None) if _is_huge_array(value) else _describe_time(value)
 
 
-def model_tags(model: type) -> bytes:
+@lru_cache(maxsize=256)
+def model_tags(model: Any) -> bytes:
     """Return the tags of the values in a model."""
-    return b"P" if hasattr(model, "__pydantic_fields__") else b""
+    if not hasattr(model, "__pydantic_fields__"):
+        return b""
+    sent = (info for info in pydantic_fields(model).values() if info.exclude is not True)
+    return b"Q" if _has_typed_dict([info.annotation for info in sent]) else b"P"
+
+
+def _has_typed_dict(annotations: list[Any]) -> bool:
+    """Return whether a TypedDict is among them, or among their arguments, origins and aliases."""
+    seen = {}
+    while annotations:
+        annotation = annotations.pop()
+        if hasattr(annotation, "__required_keys__"):
+            return True
+        if id(annotation) not in seen:  # An alias can refer to itself.
+            seen[id(annotation)] = annotation
+            alias = getattr(annotation, "__value__", None)
+            annotations += [*get_args(annotation), get_origin(annotation), alias]
+    return False
 
 
 def _describe_secret(value: Any) -> Description:

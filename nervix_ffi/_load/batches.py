@@ -13,7 +13,7 @@ from typing import Any
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.convert import CoreOptions, convert_arrow, convert_text, relocate
 from nervix_ffi._data.models import is_row
-from nervix_ffi._data.packer import RowCopy, RowPacker, not_a_row
+from nervix_ffi._data.packer import RowCopy, RowPacker, is_foreign_row, not_a_row
 from nervix_ffi._data.pandas import is_frame, unwrap_frame
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._load.options import TEXT_FORMATS, ReadOptions, check_applicable, to_core_options
@@ -139,6 +139,8 @@ class Splitter:
             raise TypeError(
                 f"load a path, a table or an iterable of rows, not {type(source).__name__}"
             )
+        elif is_foreign_row(source):  # Its cells would pass for paths.
+            raise not_a_row(source, "load an iterable of rows; this one")
         elif isinstance(source, (list, tuple, set)) and all(map(is_file, source)):
             paths = sorted(source, key=str) if isinstance(source, set) else source
             yield from self._split_files(paths, is_whole_source)
@@ -191,7 +193,7 @@ class Splitter:
             if failure is not None:
                 raise failure
             for item in others:
-                if not (is_file(item) or is_table(item)):
+                if is_foreign_row(item) or not (is_file(item) or is_table(item)):
                     raise not_a_row(item, f"row {self.position}")
                 if is_single_pass(item):
                     self._seen.add_iterator(item)

@@ -13,7 +13,7 @@ from decimal import Decimal
 from enum import Enum
 from itertools import count
 from pathlib import PurePosixPath, PureWindowsPath
-from typing import Any
+from typing import Annotated, Any
 
 import numpy as np
 import pandas as pd
@@ -23,6 +23,7 @@ import pydantic.v1
 import pytest
 import sqlalchemy
 from freezegun import freeze_time
+from typing_extensions import TypedDict
 
 from nervix_ffi import Batch, DataError, Schema
 from tests.features.load.support import read
@@ -332,6 +333,35 @@ def test_error_says_how_to_convert_a_database_row():
             convert("I64", source)
         with pytest.raises(TypeError, match=advice):
             read(source, "v I64")
+        with pytest.raises(TypeError, match=advice):
+            convert("I64", source[0])
+        with pytest.raises(TypeError, match=advice):
+            read(source[0], "v I64")
+    with pytest.raises(TypeError, match=r"dict\(row\)"):
+        read((row for _, row in pd.DataFrame({"v": [1]}).iterrows()), "v I64")
+
+
+class Account(TypedDict):
+    name: str
+    password: Annotated[str, pydantic.Field(exclude=True)]
+
+
+@pytest.mark.parametrize("in_list", [False, True])
+def test_typed_dict_in_a_pydantic_model_is_refused(in_list):
+    account = {"name": "ada", "password": "hunter2"}
+    model = pydantic.create_model("Row", v=(list[Account | None] if in_list else Account, ...))
+    row = model(v=[account] if in_list else account)
+    assert "model_dump()" in refusal("STRING", [row])
+    assert "hunter2" not in convert("STRING", [row.model_dump()])
+    ordinary = pydantic.create_model("Row", v=(dict[str, str], ...))
+    assert json.loads(convert("STRING", [ordinary(v=account)])) == account
+
+
+@pytest.mark.parametrize("wrap", [list, pa.Table.from_pylist])
+def test_advice_for_one_column_says_what_cast_does_to_another(wrap):
+    data = wrap([{"price": Decimal("19.99"), "at": NAIVE}])
+    with pytest.raises(DataError, match=r"cast=True.*UTC"):
+        Batch.from_data(Schema("price STRING, at DATETIME"), data)
 
 
 @dataclass

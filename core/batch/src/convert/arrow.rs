@@ -9,7 +9,7 @@ use arrow_schema::{DataType, Field, Fields, IntervalUnit, TimeUnit};
 use nervix_wire::types::{FieldType, RowField, RowSchema};
 
 use super::budget::Budget;
-use super::column::{advise_column, ColumnBuilder};
+use super::column::{advise_cast, advise_column, ColumnBuilder};
 use super::foreign::{self, copy_size, unit_ns, MALFORMED};
 use super::names::Matcher;
 use super::options::Format;
@@ -260,7 +260,7 @@ fn advise(actual: &DataType, expected: &FieldType, options: &Options) -> String 
             (Some(element), ..) => return advise(item.data_type(), element, options),
             (None, ..) => Value::List(Vec::new()),
         },
-        T::Null => return "convert it or pass cast=True".to_owned(),
+        T::Null => return advise_cast(expected, &Value::Null, options),
         T::Boolean => Value::Bool(false),
         T::Utf8 | T::LargeUtf8 | T::Utf8View => Value::String("".into()),
         T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => {

@@ -117,11 +117,14 @@ impl<'a> ColumnBuilder<'a> {
 }
 
 /// Returns the advice for a value that `cast` converts, with whatever that would assume or round.
-fn advise_cast(field_type: &FieldType, value: &Value<'_>, options: &Options) -> String {
+pub(super) fn advise_cast(field_type: &FieldType, value: &Value<'_>, options: &Options) -> String {
     let zone = match options.timezone {
         Some(_) => "the given timezone",
         None => "UTC",
     };
+    const CAST: &str = "convert it or pass cast=True";
+    // `cast` applies to the other columns too, whose own errors the caller would then never see.
+    let any_time = format!("assumes {zone} for any time without a zone");
     match (innermost(field_type), value) {
         (Some(ScalarType::Datetime), Value::LocalTimestamp(_)) => {
             format!("set its zone; cast=True would assume {zone}")
@@ -130,12 +133,12 @@ fn advise_cast(field_type: &FieldType, value: &Value<'_>, options: &Options) -> 
             format!("pass a timestamp with a zone; cast=True would assume midnight in {zone}")
         }
         (Some(ScalarType::Datetime), Value::String(_)) => {
-            format!("convert it or pass cast=True, which assumes {zone} if the text has no zone")
+            format!("{CAST}, which assumes {zone} if the text has no zone")
         }
         (Some(ScalarType::F32 | ScalarType::F64), Value::String(_) | Value::Decimal(_)) => {
-            "convert it or pass cast=True, which stores the nearest float".to_owned()
+            format!("{CAST}, which stores the nearest float, and {any_time}")
         }
-        _ => "convert it or pass cast=True".to_owned(),
+        _ => format!("{CAST}, which also {any_time}"),
     }
 }
 

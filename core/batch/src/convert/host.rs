@@ -20,6 +20,8 @@ const MALFORMED: &str = "the value is malformed";
 const TOO_DEEP: &str = "the value refers to itself, or is nested more than 64 levels deep";
 const NESTED_MODEL: &str = "a model or dataclass is nested in a pydantic model, which may leave \
                             some of it out; send the outer model's model_dump()";
+const NESTED_DICT: &str = "the pydantic model has a TypedDict, of which it may leave some keys \
+                           out; send its model_dump()";
 const EXPOSED_SECRET: &str = "the value is a secret, but the field is not SENSITIVE; mark the \
                               field, or send get_secret_value()";
 
@@ -73,7 +75,7 @@ impl Converter {
             rest: encoded,
             field,
         };
-        Some(match reader.value(0, false) {
+        Some(match reader.value(0, Within::Plain) {
             Ok(value) if reader.rest.is_empty() => column.pack(&value),
             Ok(_) => Err(column.error(MALFORMED)),
             Err(reason) => Err(column.error(&reason)),
@@ -83,6 +85,14 @@ impl Converter {
 
 /// A reason may name a class, but never shows a value.
 type Decoded<T> = Result<T, String>;
+
+/// What a value is part of. pydantic's serializer would filter the models, or also the dicts, in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Within {
+    Plain,
+    Pydantic,
+    PydanticWithTypedDict,
+}
 
 struct Reader<'a> {
     rest: &'a [u8],
@@ -98,27 +108,28 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    fn value(&mut self, depth: usize, mut in_pydantic: bool) -> Decoded<Value<'a>> {
+    fn value(&mut self, depth: usize, mut within: Within) -> Decoded<Value<'a>> {
         let count = self.rest.iter().take_while(|tag| tag.is_ascii_uppercase());
         let mut meaning = None;
         let mut inner_meaning = None;
         for tag in self.take(count.count() as u64)? {
             match tag {
                 b'S' if !self.field.sensitive => return Err(EXPOSED_SECRET.into()),
-                b'M' if in_pydantic => return Err(NESTED_MODEL.into()),
+                b'M' if within != Within::Plain => return Err(NESTED_MODEL.into()),
                 b'S' | b'M' => {}
-                b'P' => in_pydantic = true,
+                b'P' => within = within.max(Within::Pydantic),
+                b'Q' => within = Within::PydanticWithTypedDict,
                 _ if meaning.is_none() => meaning = Some(*tag),
                 _ if inner_meaning.is_none() => inner_meaning = Some(*tag),
                 _ => return Err(MALFORMED.into()),
             }
         }
-        let value = self.plain_value(depth, in_pydantic)?;
+        let value = self.plain_value(depth, within)?;
         let mut tags = inner_meaning.into_iter().chain(meaning);
         tags.try_fold(value, |value, tag| self.interpret(tag, value))
     }
 
-    fn plain_value(&mut self, depth: usize, in_pydantic: bool) -> Decoded<Value<'a>> {
+    fn plain_value(&mut self, depth: usize, within: Within) -> Decoded<Value<'a>> {
         let ([kind, number @ ..], rest) = self.rest.split_first_chunk::<9>().ok_or(MALFORMED)?;
         self.rest = rest;
         let number = u64::from_le_bytes(*number);
@@ -134,12 +145,13 @@ impl<'a> Reader<'a> {
             }
             b'[' | b'{' if depth >= MAX_DEPTH => return Err(TOO_DEEP.into()),
             b'[' => {
-                let items = (0..number).map(|_| self.value(depth + 1, in_pydantic));
+                let items = (0..number).map(|_| self.value(depth + 1, within));
                 Value::List(items.collect::<Decoded<_>>()?)
             }
+            b'{' if within == Within::PydanticWithTypedDict => return Err(NESTED_DICT.into()),
             b'{' => {
-                let entries = (0..number).map(|_| match self.value(depth + 1, in_pydantic)? {
-                    Value::String(key) => Ok((key, self.value(depth + 1, in_pydantic)?)),
+                let entries = (0..number).map(|_| match self.value(depth + 1, within)? {
+                    Value::String(key) => Ok((key, self.value(depth + 1, within)?)),
                     _ => Err(MALFORMED.into()),
                 });
                 Value::Object(entries.collect::<Decoded<_>>()?)
