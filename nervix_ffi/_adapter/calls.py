@@ -157,8 +157,8 @@ class _BlockingCall(Call):
         # The margin covers the time since new_token() checked the same deadline.
         is_long = MAX_DEADLINE_S / 2 < self._deadline.remaining() < math.inf
         handles_signals = threading.get_ident() == threading.main_thread().ident
-        # No worker runs during finalization. Ctrl-C can corrupt Thread.is_alive before Python 3.13.
-        worker = None if sys.is_finalizing() or not (handles_signals or is_long) else _take_worker()
+        needs_worker = (handles_signals or is_long) and not sys.is_finalizing()
+        worker = _take_worker() if needs_worker else None
         if worker is None:
             self._invoke()
             return

@@ -652,7 +652,8 @@ class Session(Uncopyable):
         """Subscribe to the rows that pass through a relay from now on (guide: "Subscriptions").
 
         If the call fails or is interrupted, no subscription is left open. The session buffers
-        32 MiB of unread rows, and reports an overflow as a Gap.
+        32 MiB of unread rows, and reports an overflow as a Gap. On another library, an overflow
+        ends the subscription.
 
         Args:
             source: The relay's name, or a whole CREATE SUBSCRIPTION statement.

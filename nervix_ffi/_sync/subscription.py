@@ -125,7 +125,7 @@ class Subscription(Stream[Event]):
         Raises:
             TypeMismatchError: The model does not match the schema. No row is consumed.
             DataError: The model's own validation refuses a row. Only that row is consumed.
-            SubscriptionEndedError: The server ended the subscription.
+            SubscriptionEndedError: The subscription has ended.
         """
         if model is not None:
             model_reader(model, (self._cursor.schemas.latest or self.schema).fields, True)
@@ -151,7 +151,7 @@ class Subscription(Stream[Event]):
             The rows. There are fewer than requested if the subscription ended or changed schema.
 
         Raises:
-            SubscriptionEndedError: The server ended the subscription, and no rows are left.
+            SubscriptionEndedError: The subscription has ended, and no rows are left.
         """
         return self._collect(lambda table: table, rows, timeout, cancel)
 
@@ -173,7 +173,7 @@ class Subscription(Stream[Event]):
             The rows. There are fewer than requested if the subscription ended or changed schema.
 
         Raises:
-            SubscriptionEndedError: The server ended the subscription, and no rows are left.
+            SubscriptionEndedError: The subscription has ended, and no rows are left.
         """
         return self._collect(to_dataframe, rows, timeout, cancel)
 
@@ -195,7 +195,7 @@ class Subscription(Stream[Event]):
             The rows. There are fewer than requested if the subscription ended or changed schema.
 
         Raises:
-            SubscriptionEndedError: The server ended the subscription, and no rows are left.
+            SubscriptionEndedError: The subscription has ended, and no rows are left.
         """
         import polars
 

@@ -77,13 +77,18 @@ def default_protocol() -> str:
     That is ``NERVIX_LOOPBACK_PROTOCOL`` if it is set. Otherwise it is ``"nxel"``, or ``"nxsm"``
     with an official library of generation 1, which reads no other (guide: "Other libraries").
     """
-    is_older = not library().bundled and library().generation == 1
-    return os.environ.get("NERVIX_LOOPBACK_PROTOCOL") or ("nxsm" if is_older else "nxel")
+    return os.environ.get("NERVIX_LOOPBACK_PROTOCOL") or library_protocol()
+
+
+def library_protocol() -> str:
+    """Return the newest protocol version that the loaded library reads."""
+    return "nxsm" if not library().bundled and library().generation == 1 else "nxel"
 
 
 def shop_graph(protocol: str) -> Path:
     """Return the demo shop's graph for a protocol version. A mixed cluster loads ``nxel``."""
-    return _SHOP_GRAPHS["nxel" not in protocol]
+    newer, older = _SHOP_GRAPHS
+    return newer if "nxel" in protocol else older
 
 
 class LoopbackNode:

@@ -11,11 +11,11 @@ from collections.abc import Mapping
 
 from nervix_ffi._util import Thread
 from nervix_ffi.errors import Error
-from nervix_ffi.testing._node import LoopbackError, LoopbackNode, default_protocol, shop_graph
+from nervix_ffi.testing._node import LoopbackError, LoopbackNode, library_protocol, shop_graph
 
 #: The graph file of the demo shop. Pass it to ``LoopbackNode(load=...)`` for a shop without sales.
-#: It is in the language of ``default_protocol()``, and a node of the other version accepts it too.
-SHOP_GRAPH = shop_graph(default_protocol())
+#: It is in the newest language that the library reads, and loads on a node of either version.
+SHOP_GRAPH = shop_graph(library_protocol())
 
 PRICES_CENTS = {"lamp": 4200, "bulb": 150, "shade": 1900, "cable": 600}
 #: Trimming starts at twice this backlog, which is the most that the node's emitters report.
