@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import math
+import threading
 from collections.abc import AsyncIterable, Awaitable, Callable, Sized
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow, is_arrow
@@ -22,6 +24,12 @@ from nervix_ffi.aio._wait import pause
 MAX_BUFFERED_ROWS = 4096
 #: How long an interrupted load waits for its source to return control.
 CLOSE_TIMEOUT_S = 1.0
+
+#: The loads in progress. Python joins their threads before it runs the atexit hooks, even if their
+#: event loop has stopped, so they are ended from the hook that ``concurrent.futures`` uses too.
+_running = Waiters()
+with suppress(RuntimeError):  # The exit has begun, and no thread can start.
+    threading._register_atexit(_running.wake)  # type: ignore[attr-defined]
 
 
 class BatchReader:
@@ -57,6 +65,7 @@ class BatchReader:
             self._batches = splitter.split(source)
 
     def __enter__(self) -> None:
+        _running.add(self)
         self._callers_token._waiters.add(self)
         if self._callers_token.triggered:
             self.wake()
@@ -64,10 +73,11 @@ class BatchReader:
     def __exit__(self, *_: object) -> None:
         self._token.trigger()
         self._callers_token._waiters.discard(self)
+        _running.discard(self)
         self._raise_exit()
 
     def wake(self) -> None:
-        """Pass on the caller's token, from any thread."""
+        """Pass on the caller's token or the exit, from any thread."""
         self._token.trigger()
 
     async def read(self) -> tuple[int, Batch] | None:

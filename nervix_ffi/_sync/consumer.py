@@ -114,6 +114,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
 
         Args:
             idle_timeout: End after waiting this many seconds for a delivery. None waits forever.
+                Allow for a round trip: the first read only then asks the server for a batch.
 
         Returns:
             An iterator. If the timeout expires while the consumer is disconnected, it raises

@@ -37,7 +37,7 @@ from nervix_ffi.errors import (
 
 if TYPE_CHECKING:
     from nervix_ffi._data.models import RowLike
-    from nervix_ffi._results.ledger import Ledger
+    from nervix_ffi._results.ledger import Ledger, Scope
     from nervix_ffi._sync.producer import Producer
 
 #: Stands for any larger limit, such as an infinite linger time.
@@ -269,8 +269,10 @@ class Writer(Uncopyable):
     ) -> None:
         """Make a native call, and report failures while it waits."""
         handle = Handle("writer", pointer, self._ledger.log)
+        # Room can depend on another writer, to which the callback has moved rows.
+        scope: Scope = self._ledger if function is lib.nxx_writer_write else self._reporter
         try:
-            wait(handle, function, deadline, *arguments, between=self._reporter.dispatch)
+            wait(handle, function, deadline, *arguments, between=scope.dispatch)
         except ReopenRequiredError as error:  # It is final, so this only adds the reason.
             self._explain_end(error, deadline)
             raise

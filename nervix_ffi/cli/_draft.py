@@ -68,7 +68,7 @@ def draft(sources: tuple[str, ...], header: bool, options: ReadOptions) -> None:
 
     Every row is scanned. A column gets a type only if no value loses information in it, and STRING
     otherwise. The domain and the relay are named after the first SOURCE. Pass the same options to
-    load, apart from --header.
+    load, apart from --header. For an nxsm server, set NERVIX_LOOPBACK_PROTOCOL=nxsm.
 
     \b
     nervix draft sales.csv > sales.plexus

@@ -328,6 +328,9 @@ pub struct Ledger {
     taken: BTreeSet<u64>,
     /// The writers that have added to a flush's second round since the last failure was settled.
     pub(crate) rewriting: BTreeSet<GroupId>,
+    /// The writers that another writer's handler has filled beyond their limit. That writer would
+    /// never be full itself, so meanwhile only handlers can write to any.
+    pub(crate) overflowing: BTreeSet<GroupId>,
     flushes: BTreeMap<FlushId, FlushState>,
     waiting: BTreeSet<(Awaited, CallId)>,
     awaited_by: BTreeMap<CallId, Awaited>,

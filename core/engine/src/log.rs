@@ -1,11 +1,16 @@
 //! A session's bounded log buffer and statistics.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerNotice};
 
 use crate::api::{truncate_message, CallResult, Event, EventKind, Settlement, SubmissionResult};
 use crate::ledger::{Counts, Warning};
+use crate::time::Instant;
+
+/// Shorter waits are routine, as during a relocation or a change of the graph.
+pub(crate) const LOG_AFTER: Duration = Duration::from_secs(3);
 
 /// The bound on unread records.
 const MAX_RECORDS: usize = 1024;
@@ -24,6 +29,21 @@ pub struct Record {
     pub error: Option<NoticeError>,
     /// The batches that a producer's warning is about.
     pub batches: Option<Counts>,
+}
+
+/// The retries of one request, which are logged once if they last.
+#[derive(Debug, Default)]
+pub(crate) struct Retries {
+    since: Option<Instant>,
+    is_logged: bool,
+}
+
+impl Retries {
+    /// Records a retry, and returns whether to log it.
+    pub(crate) fn is_notable(&mut self, now: Instant) -> bool {
+        let has_lasted = *self.since.get_or_insert(now) + LOG_AFTER <= now;
+        has_lasted && !std::mem::replace(&mut self.is_logged, true)
+    }
 }
 
 /// Cumulative session counters. They are never reset.

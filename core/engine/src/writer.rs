@@ -152,6 +152,10 @@ impl Writer {
 
     /// Completes the writes that no longer need to wait, and returns whether others remain.
     pub(crate) fn finish_writes(&mut self, cx: &mut Context, ledger: &mut Ledger) -> bool {
+        let has_room = self.backlog(ledger) <= self.options.buffer_batches;
+        if has_room || ledger.refusal(self.id.group).is_some() {
+            ledger.overflowing.remove(&self.id.group);
+        }
         while let Some((call, row)) = self.writes.pop_front() {
             let Some(result) = self.accept(cx.now, ledger, &row).transpose() else {
                 self.writes.push_front((call, row));
@@ -160,6 +164,10 @@ impl Writer {
             cx.finish(call, result.map(CallResult::Written));
         }
         false
+    }
+
+    fn backlog(&self, ledger: &Ledger) -> usize {
+        self.unsent.len() + ledger.untaken(self.id.group)
     }
 
     /// Buffers a row and returns its batch, or `None` if the row must wait for room.
@@ -178,15 +186,20 @@ impl Writer {
                 return Err(writer_closed());
             }
         }
-        let backlog = self.unsent.len() + ledger.untaken(self.id.group);
+        let backlog = self.backlog(ledger);
         // Other rows must not fill the batch that a handler has started beyond the limit.
-        if backlog > self.options.buffer_batches && cause.is_none() {
+        let is_over = backlog > self.options.buffer_batches || !ledger.overflowing.is_empty();
+        if is_over && cause.is_none() {
             return Ok(None);
         }
         if !self.push(&row.data, row.size, self.options.batch_rows) {
             self.open_until = None;
             if backlog >= self.options.buffer_batches && cause.is_none() {
                 return Ok(None);
+            }
+            let is_foreign = cause.is_some_and(|cause| cause.group() != self.id.group);
+            if is_foreign && backlog >= self.options.buffer_batches {
+                ledger.overflowing.insert(self.id.group);
             }
             self.start_batch(now, ledger, row);
         }

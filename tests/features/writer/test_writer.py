@@ -243,6 +243,22 @@ def test_close_waits_for_a_batch_that_the_callback_submits(node, session):
     assert [submission.outcome.completed for submission in resent] == [True]
 
 
+def test_write_does_not_wait_for_ever_on_a_writer_that_takes_the_retries(node, session):
+    def retry(failure):
+        for row in failure.rows:
+            retries.write(row)
+
+    with session.open_producer("quick") as producer:
+        retries = producer.writer(batch_rows=1, buffer_batches=1, on_failure=retry)
+        writer = producer.writer(batch_rows=1, on_failure=retry)
+        override_reply(node, SUBMIT, "Draining", count=100)
+        for row in rows(*range(40)):
+            writer.write(row, timeout=TIMEOUT_S)
+        while writer.stats().completed + retries.stats().completed < 40:
+            with suppress(errors.BatchFailed):
+                producer.flush(timeout=TIMEOUT_S)
+
+
 def test_log_is_forwarded_while_a_write_waits(node, session, monkeypatch):
     def on_record(record):
         if "lost the connection" in record.getMessage():

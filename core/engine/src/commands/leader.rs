@@ -8,6 +8,8 @@ use crate::time::Instant;
 
 /// How long to stay on a server without a usable leader. It outlasts an ordinary election.
 const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+/// Enough to follow one redirect. With more, infrequent commands with short timeouts would stay.
+const REDIRECT_TIME: Duration = Duration::from_millis(500);
 
 /// It spans calls, so that a series of commands with short timeouts also moves on.
 #[derive(Debug, Default)]
@@ -19,6 +21,16 @@ pub(super) struct LeaderSearch {
     /// Why the last request found no leader. A command that waits for a move, or for its
     /// transaction to be attached, has no attempt of its own that would show this.
     pub(super) cause: Option<(ErrorKind, String)>,
+}
+
+impl LeaderSearch {
+    /// Gives a new command time to find a leader, if the last one gave up on that long ago.
+    pub(super) fn review(&mut self, now: Instant) {
+        if self.due.is_some_and(|due| due + LEADER_PATIENCE <= now) {
+            self.due = Some(now + REDIRECT_TIME);
+            self.cause = None;
+        }
+    }
 }
 
 impl Commands {

@@ -216,6 +216,7 @@ impl Commands {
         };
         let defect = execution.unreported_defect.take();
         self.abandoned_opens.remove(&id);
+        self.search.review(cx.session.now);
         self.discard_stale_outcome(cx, id);
         self.queue.push_back(self.new_run(cx, call, id));
         if let Some(reason) = defect {
@@ -457,6 +458,11 @@ impl Commands {
 
     /// Retries the command after a delay.
     fn retry(&mut self, cx: &mut CommandContext<'_>, id: ExecutionId, reason: String) {
+        let run = self.queue.first_run_mut(id);
+        if run.is_some_and(|run| run.retries.is_notable(cx.session.now)) {
+            let message = format!("a command is waiting ({reason}). Retrying");
+            cx.session.log.warn(message);
+        }
         self.set_cause(id, ErrorKind::Transport, reason);
         self.back_off(cx, id);
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::api::{CallId, ExecutionId};
 use crate::invariant::expected;
+use crate::log::Retries;
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
 
@@ -16,6 +17,7 @@ pub(super) struct Run {
     /// The earliest time to send.
     pub(super) due: Instant,
     pub(super) backoff: Backoff,
+    pub(super) retries: Retries,
     /// Waiting on a request sent by an earlier call for the same execution.
     pub(super) joined: bool,
     pub(super) redirects: u32,
@@ -33,6 +35,7 @@ impl Run {
             deadline,
             due: Instant::ORIGIN,
             backoff: Backoff::default(),
+            retries: Retries::default(),
             joined: false,
             redirects: 0,
             leaderless: false,

@@ -25,6 +25,7 @@ use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::engine::{describe_rejection, is_busy, is_too_large, MIN_STABLE};
 use crate::exchange::{PendingRequest, SendError};
 use crate::invariant::expected;
+use crate::log::Retries;
 use crate::servers::{Backoff, BACKGROUND_BACKOFF, RETRY_BACKOFF};
 use crate::time::Instant;
 
@@ -50,6 +51,7 @@ impl Endpoints {
                 backoff,
                 in_flight: None,
                 cause: None,
+                retries: Retries::default(),
             },
         );
     }
@@ -334,7 +336,13 @@ impl Endpoints {
             OpenReply::Rejected(rejected) if is_busy(&rejected) => {
                 open.due = cx.retry_at(&mut open.backoff, RETRY_BACKOFF);
                 open.in_flight = None;
-                open.cause = Some(describe_rejection(&rejected));
+                let cause = describe_rejection(&rejected);
+                if open.retries.is_notable(cx.now) {
+                    let name = &open.request.endpoint;
+                    cx.log
+                        .warn(format!("opening {name} is waiting ({cause}). Retrying"));
+                }
+                open.cause = Some(cause);
                 self.opens.insert(call, open);
             }
             OpenReply::Rejected(rejected) => {

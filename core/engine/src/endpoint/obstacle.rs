@@ -1,17 +1,13 @@
 //! Why a producer or consumer cannot make progress.
 
-use std::time::Duration;
-
 use nervix_wire::types::ProducerAdmission;
 
 use super::state::{AttachState, Endpoint, Side};
 use super::Endpoints;
 use crate::api::{single_line, truncate_message, CallId, EndpointId, Role};
 use crate::context::Context;
+use crate::log::LOG_AFTER;
 use crate::time::{Instant, Wakeup};
-
-/// Shorter waits are routine, as during a relocation or a change of the graph.
-const LOG_AFTER: Duration = Duration::from_secs(3);
 
 pub(crate) const NOT_RESTORED: &str = "the server has not restored it";
 pub(super) const SUSPENDED: &str = "the ingestor is suspended";
@@ -64,6 +60,13 @@ impl Endpoint {
                 if producer.admission == ProducerAdmission::Suspended)
     }
 
+    fn current_obstacle(&self) -> Option<&Obstacle> {
+        // A refused batch that was sent again may have been admitted.
+        let is_resent = matches!(&self.side, Side::Producer(producer) if !producer.has_unsent());
+        let is_past = self.is_admitting() && is_resent;
+        self.obstacle.as_ref().filter(|_| !is_past)
+    }
+
     fn describe(&self, obstacle: &Obstacle) -> String {
         let role = match self.role() {
             Role::Producer => "producer",
@@ -79,9 +82,10 @@ impl Endpoint {
 
     /// Returns a clause to append to the reason why a wait ended. Empty without an obstacle.
     pub(super) fn describe_obstacle(&self) -> String {
-        (self.obstacle.as_ref()).map_or_else(String::new, |obstacle| {
-            format!(", and {}", self.describe(obstacle))
-        })
+        self.current_obstacle()
+            .map_or_else(String::new, |obstacle| {
+                format!(", and {}", self.describe(obstacle))
+            })
     }
 }
 
@@ -115,17 +119,11 @@ impl Endpoints {
         let Some(endpoint) = self.by_id.get_mut(&id) else {
             return;
         };
-        let Some(obstacle) = endpoint.obstacle.as_ref().filter(|obstacle| {
+        let Some(obstacle) = endpoint.current_obstacle().filter(|obstacle| {
             obstacle.log_at <= cx.now && !obstacle.logged.contains(&obstacle.problem)
         }) else {
             return;
         };
-        // A refused batch that was sent again may have been admitted.
-        let is_resent =
-            matches!(&endpoint.side, Side::Producer(producer) if !producer.has_unsent());
-        if endpoint.is_admitting() && is_resent {
-            return;
-        }
         cx.log.warn(endpoint.describe(obstacle));
         if let Some(obstacle) = &mut endpoint.obstacle {
             obstacle.logged.push(obstacle.problem);

@@ -17,6 +17,7 @@ use crate::api::{
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::invariant::expected;
 use crate::ledger::{LedgerId, Ticket};
+use crate::log::Retries;
 use crate::servers::Backoff;
 use crate::time::{Instant, Wakeup};
 use crate::writer::WriterId;
@@ -81,6 +82,7 @@ pub(super) struct PendingOpen {
     pub(super) in_flight: Option<ConnId>,
     /// Why the last attempt failed.
     pub(super) cause: Option<String>,
+    pub(super) retries: Retries,
 }
 
 impl PendingOpen {

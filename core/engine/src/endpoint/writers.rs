@@ -327,7 +327,9 @@ impl Endpoints {
         let Some((entry, ledger)) = self.writer(id) else {
             return debug_assert!(false, "a ledger was freed before its writer");
         };
+        let was_overflowing = !ledger.overflowing.is_empty();
         let is_full = entry.writer.finish_writes(cx, ledger);
+        let has_drained = was_overflowing && ledger.overflowing.is_empty();
         let is_ready = entry.writer.ready(cx.now).is_some();
         let timer = entry.writer.lingers_until(cx.now);
         if let Some(earlier) = std::mem::replace(&mut entry.timer, timer) {
@@ -338,6 +340,10 @@ impl Endpoints {
             true => self.writers.full.insert(id),
             false => self.writers.full.remove(&id),
         };
+        if has_drained {
+            let waiting = self.writers.full.iter();
+            (self.writers.changed).extend(waiting.filter(|other| other.ledger == id.ledger));
+        }
         self.set_queued(cx, id, is_ready);
         if is_ready && awaits_start {
             self.reopen(cx, None, producer);

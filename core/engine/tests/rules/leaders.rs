@@ -18,6 +18,7 @@ enum Node {
     Leader,
     /// Redirects to this leader, or to none.
     Follower(Option<&'static str>),
+    Busy,
     Refusing,
     Silent,
 }
@@ -68,7 +69,7 @@ impl Cluster {
     fn accept(&mut self) {
         let (conn, origin) = self.harness.opened();
         let leadership = match self.node(conn) {
-            Node::Leader => leads_itself(),
+            Node::Leader | Node::Busy => leads_itself(),
             Node::Follower(leader) => leader.map_or(Leadership::LeaderUnknown, led_by),
             Node::Refusing => return self.harness.close(conn, Cause::Unreachable("no".into())),
             Node::Silent => return,
@@ -80,6 +81,7 @@ impl Cluster {
 
 fn answer(node: Node, request: ClientRequest) -> ReplyBody {
     match (request, node) {
+        (_, Node::Busy) => rejected(RequestRejection::ServerBusy),
         (ClientRequest::CommandRequest(command), Node::Follower(leader)) => {
             let leader = leader.map(|uri| endpoints("n", Some(uri)));
             redirect(&command.execution_reference, leader)
@@ -281,4 +283,34 @@ fn every_queued_command_names_the_missing_leader_until_one_is_found() {
             assert!(!cluster.harness.time_out(call).contains("leader"));
         }
     }
+}
+
+#[test]
+fn busy_server_is_logged_once() {
+    let mut cluster = Cluster::new(&[Node::Busy]);
+    cluster.harness.execute(CREATE);
+    cluster.run(2 * SEC);
+    assert!(cluster.harness.warnings().is_empty());
+    cluster.run(10 * SEC);
+    let warnings = cluster.harness.warnings();
+    assert!(
+        matches!(&warnings[..], [only] if only.contains("busy")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn command_is_not_blamed_for_a_search_that_ended_long_ago() {
+    let mut cluster = Cluster::new(&[LEADERLESS, Node::Leader]);
+    let (call, ..) = cluster.harness.execute(CREATE);
+    cluster.run(SEC);
+    cluster.harness.time_out(call);
+    cluster.run(10 * SEC);
+    cluster
+        .nodes
+        .insert(SEEDS[0], Node::Follower(Some(SEEDS[1])));
+    let (call, ..) = cluster.harness.execute(CREATE);
+    cluster.run(SEC);
+    cluster.harness.outcome(call);
+    assert!(cluster.harness.warnings().is_empty());
 }

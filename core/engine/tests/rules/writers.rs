@@ -793,3 +793,26 @@ fn untaken_failures_and_unsent_batches_share_the_buffer() {
     setup.settle(true);
     setup.receipt(waiting);
 }
+
+#[test]
+fn writer_waits_for_the_one_that_its_handler_overfills() {
+    let mut setup = Setup::single_rows();
+    setup.fail("a");
+    setup.set_admission(ProducerAdmission::Suspended);
+    let failure = setup.enter(Engine::take_failure).unwrap();
+    let first = setup.add_writer(WriterOptions {
+        batch_rows: 1,
+        buffer_batches: 1,
+        ..options()
+    });
+    for row in ["b", "c"] {
+        let call = setup.start_rewrite(&failure, row);
+        setup.receipt(call);
+    }
+    setup.enter(|engine, now, _| engine.settle_failure(now, &failure, true));
+    setup.writer = first;
+    let call = setup.start_write("d");
+    assert!(setup.harness.is_waiting(call));
+    setup.set_admission(ProducerAdmission::Open);
+    setup.receipt(call);
+}
