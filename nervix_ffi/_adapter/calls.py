@@ -243,8 +243,9 @@ def read_through_outages(read: _Function, source: CData, token: CData, out: CDat
         except (ConnectError, TransportError, DeadlineError) as error:
             if token in _tokens:  # Unless it has expired, a deadline was the library's own.
                 check_token(token)
-            if time.monotonic() - started < MIN_OUTAGE_S:
-                raise
+            if time.monotonic() - started < MIN_OUTAGE_S:  # A deadline would pass for idleness.
+                kind = ConnectError if isinstance(error, DeadlineError) else type(error)
+                raise kind(str(error)) from None
             # A record with the exception would keep the session alive through its traceback.
             logger.warning("still reconnecting: %s", str(error))
 

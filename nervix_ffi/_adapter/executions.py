@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import NamedTuple
 
 from nervix_ffi._adapter.calls import check_token
@@ -127,6 +128,9 @@ class Transaction:
         if (begin := self.begin) is None or not (ask or self._may_have_ended):
             return begin is not None
         is_held = Execution(begin.session, "DESCRIBE TRANSACTION;").run(token)
+        if not is_held:  # Only a change makes the library reattach it. This one must fail.
+            Execution(begin.session, f"DROP SCHEMA absent_{os.urandom(16).hex()};").run(token)
+            is_held = Execution(begin.session, "DESCRIBE TRANSACTION;").run(token)
         if self._may_have_ended and not is_held and self.begin is begin:
             begin.has_ended = True
             self.begin = None

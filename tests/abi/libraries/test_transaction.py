@@ -56,6 +56,16 @@ def test_nested_block_leaves_the_outer_one_alone(nervix: Any, session: Any) -> N
     assert find_schemas(session, "kept") == ["kept"]
 
 
+def test_detached_transaction_is_not_taken_for_an_ended_one(
+    node: LoopbackNode, session: Any
+) -> None:
+    with session.transaction() as transaction:
+        transaction.execute(create("one"))
+        node.control("transaction", action="detach")
+        transaction.execute(create("two"))
+    assert find_schemas(session, "one", "two") == ["one", "two"]
+
+
 def test_nothing_runs_outside_an_expired_transaction(
     nervix: Any, node: LoopbackNode, session: Any
 ) -> None:
