@@ -122,7 +122,8 @@ def test_reads_outlast_an_outage(
         for read in (session.next_event, session.next_clock_event, lambda: ledger.next().ack()):
             outages.value = 3
             monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 3600)
-            with pytest.raises(getattr(nervix, error)):
+            # A loop would take a DeadlineError for its idle timeout.
+            with pytest.raises(getattr(nervix, error.replace("Deadline", "Connect"))):
                 read()
             monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 0)
             read()
