@@ -103,19 +103,24 @@ def faulty(fault: str, address: tuple[str, int], cluster: Cluster) -> Iterator[N
 def test_second_candidate_connects(cluster: Cluster, fault: str, candidate: str, when: str) -> None:
     is_name = candidate == "address"
     with ExitStack() as stack, ExitStack() as before_fault:
-        host = "127.0.0.2" if is_name else "127.0.0.1"
+        hosts = ["127.0.0.2", "127.0.0.3"] if is_name else ["127.0.0.1"] * 2
+        # A reconnect tries the lost candidate last, so there the healthy one is listed first.
+        order = slice(None, None, -1 if when == "reconnect" else 1)
+        host, healthy_host = hosts[order]
         first = before_fault.enter_context(Proxy(cluster.healthy.uri, (host, 0)))
         port = urlsplit(first.uri).port or 0
-        address = ("127.0.0.3", port) if is_name else (host, 0)
+        address = (healthy_host, port if is_name else 0)
         second = stack.enter_context(Proxy(cluster.healthy.uri, address))
-        server = f"https://cluster.test:{port}" if is_name else f"{first.uri},{second.uri}"
+        listed = ",".join([first.uri, second.uri][order])
+        server = f"https://cluster.test:{port}" if is_name else listed
         child = None
         if when == "reconnect":
             child = stack.enter_context(cluster.client(server))
             execute(child, READ)
-            second.reset()
         before_fault.close()
         stack.enter_context(faulty(fault, (host, port), cluster))
+        second.reset()
+        cluster.healthy.control("cut")
         execute(child or stack.enter_context(cluster.client(server)), READ)
         assert len(second.lines) == 1
 

@@ -530,7 +530,7 @@ class Subscribing(Waiter):
         self.read(subscription)
 
     def check_refused(self) -> None:
-        with pytest.raises(nervix_ffi.UncertainError):
+        with pytest.raises(nervix_ffi.ClosedError, match="no subscription was opened"):
             self.call.result()
 
 
@@ -594,7 +594,7 @@ class Attach(Waiter):
         self.attached(self.session.attach_clock(timeout=TIMEOUT_S))
 
     def check_refused(self) -> None:
-        with pytest.raises(nervix_ffi.UncertainError):
+        with pytest.raises(nervix_ffi.ClosedError, match="no clock was attached"):
             self.call.result()
 
 

@@ -636,6 +636,7 @@ impl<'n> Harness<'n> {
         self.step("nxx_submission_result", &[]);
         self.step("nxx_submission_failure", &[]);
         self.step("nxx_ledger_pending", &zero("after"));
+        self.step("nxx_ledger_report", &[]);
         self.step("nxx_ledger_flush", &[]);
         self.step("nxx_flush_wait", &[]);
         self.step("nxx_flush_read", &[]);
@@ -848,6 +849,7 @@ const NEVER: &[&str] = &[
     "nxx_outcome_upload_failure",
     "nxx_error_unauthenticated",
     "nxx_error_malformed",
+    "nxx_error_cause",
 ];
 
 /// Returns the functions that the inputs never call successfully. Timeouts are short, so a slow
