@@ -37,7 +37,7 @@ class Error(Exception):
     submission: Submission | aio.Submission | None = None
     refusal: OpenRefusal | int | None = None
     load_result: LoadResult | None = None
-    #: What ended a command's call, if the library has judged whether the command may have run.
+    #: The problem that ended a command's call, if the library has judged whether the command ran.
     _problem: str | None = None
 
     def __str__(self) -> str:

@@ -141,12 +141,12 @@ def describe(value: Any) -> Description:
         return b"", unwrapped
     if is_secret(value):
         return _describe_secret(value)
+    model: Any = kind
     if getattr(kind, "__pydantic_root_model__", False):
-        return model_tags(kind), value.root
+        return model_tags(model), value.root
     if isinstance(value, (list, tuple)):
         return b"", list(value)
     if (nested := as_dict(value)) is not None:
-        model: Any = kind
         return b"" if find_layout(model) is None else b"M" + model_tags(model), nested
     if any(
         (str(base.__module__).partition(".")[0], base.__name__) in _LOCATORS

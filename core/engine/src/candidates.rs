@@ -46,7 +46,7 @@ struct Attempt {
     started_at: Instant,
 }
 
-/// What last happened to a candidate. They are tried in this order.
+/// The result of a candidate's last use. Candidates are tried in this order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     #[default]

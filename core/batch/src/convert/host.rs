@@ -86,7 +86,7 @@ impl Converter {
 /// A reason may name a class, but never shows a value.
 type Decoded<T> = Result<T, String>;
 
-/// What a value is part of. pydantic's serializer would filter the models, or also the dicts, in it.
+/// The container of a value. pydantic's serializer would filter its models, or also its dicts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Within {
     Plain,

@@ -7,7 +7,7 @@ use crate::api::ErrorKind;
 use crate::time::Instant;
 
 /// How long to stay on a server without a usable leader. It outlasts an ordinary election.
-const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough to follow one redirect. With more, infrequent commands with short timeouts would stay.
 const REDIRECT_TIME: Duration = Duration::from_millis(500);
 
@@ -26,7 +26,7 @@ pub(super) struct LeaderSearch {
 impl LeaderSearch {
     /// Gives a new command time to find a leader, if the last one gave up on that long ago.
     pub(super) fn review(&mut self, now: Instant) {
-        if self.due.is_some_and(|due| due + LEADER_PATIENCE <= now) {
+        if self.due.is_some_and(|due| due + LEADER_TIMEOUT <= now) {
             self.due = Some(now + REDIRECT_TIME);
             self.cause = None;
         }
@@ -54,7 +54,7 @@ impl Commands {
     pub(super) fn on_no_leader(&mut self, now: Instant, kind: ErrorKind, problem: &str) {
         let cause = format!("no leader accepted the command: {problem}");
         self.search.cause = Some((kind, cause));
-        self.search.due.get_or_insert(now + LEADER_PATIENCE);
+        self.search.due.get_or_insert(now + LEADER_TIMEOUT);
     }
 
     /// Gives the current server its full time, from its next redirect.
