@@ -269,7 +269,7 @@ nx_error *nx_session_connect(const uint8_t *server, size_t server_len, const uin
   if ((username == NULL) != (password == NULL)) {
     return fail(NX_ERROR_INVALID_ARGUMENT, false);
   }
-  if (server_len == 11 && memcmp(server, "http://wait", 11) == 0) {
+  if (server_len >= 11 && memcmp(server, "http://wait", 11) == 0) {
     return wait_for_token(cancel, false);
   }
   *out = allocate(SESSION, sizeof(nx_session));
