@@ -20,6 +20,7 @@ from nervix_ffi._native.uncertainty import mark_uncertain
 from nervix_ffi._results.submission import batch_error, least_certain
 from nervix_ffi._sync.concurrency import call_back, check_callback, to_thread
 from nervix_ffi._sync.in_flight import InFlight
+from nervix_ffi._util.text import printable_name
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.errors import Error, InvalidArgumentError
 
@@ -28,6 +29,30 @@ if TYPE_CHECKING:
 
 #: The shortest time between two warnings that a load continues after failures.
 LOAD_WARNING_INTERVAL_S = 10.0
+
+
+class _ExitReport:
+    """Warns if the process exits during a load, whose caller then gets no result."""
+
+    def __init__(self, producer: Producer, record: LoadRecord) -> None:
+        self.is_loading = False
+        self._name = printable_name(f"{producer.domain}.{producer.name}")
+        self._record = record
+
+    def start_flush(self) -> None:
+        """Do nothing. Only the load's own thread or thread can send its rows."""
+
+    def wait(self, deadline: Deadline) -> None:
+        """Do nothing. The producer waits for the batches in flight."""
+
+    def report(self, event: str) -> None:
+        if self.is_loading:
+            logger.warning(
+                "a load into %s was unfinished at exit: of the rows that it took from its source,"
+                " only the first %d are known to be completed",
+                self._name,
+                self._record.done,
+            )
 
 
 def load(
@@ -52,6 +77,8 @@ def load(
         batches: InFlight[range] = InFlight(producer)
         warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
         splitter = Splitter(producer.schema, producer.grant, options, cast, record)
+        exit_report = _ExitReport(producer, record)
+        shutdown.exit_flush.track(batches, exit_report)
         reader = BatchReader(source, splitter, deadline)
     except BaseException as error:
         # Without the earlier outcomes, a retry from this error would send their rows again.
@@ -89,6 +116,7 @@ def load(
             logger.warning("%r: the load continues after failures: %s", producer, batches.counts)
 
     try:
+        exit_report.is_loading = True
         with reader:
             if is_single_pass(source):
                 record.source.add_iterator(source)
@@ -117,6 +145,8 @@ def load(
     except BaseException as error:
         _interrupt_load(producer, error, record, batches, reader, deadline, report_rest)
         raise
+    finally:
+        exit_report.is_loading = False
     raise failure
 
 
