@@ -7,7 +7,13 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI
 from fastapi.responses import StreamingResponse
 
-from nervix_ffi import aio
+from nervix_ffi import Timestamp, aio
+
+
+def to_json(row: dict[str, object]) -> str:
+    """Write times as text, which a browser's ``new Date`` can read."""
+    times = {k: v.isoformat() for k, v in row.items() if type(v) is Timestamp}
+    return json.dumps(row | times)
 
 
 @asynccontextmanager
@@ -25,6 +31,6 @@ async def sales(item: str = "lamp") -> StreamingResponse:
         subscribe = app.state.session.subscribe
         async with subscribe("sales", where="item = $1", params=[item]) as feed:
             async for row in feed.rows():
-                yield f"data: {json.dumps(row)}\n\n"
+                yield f"data: {to_json(row)}\n\n"
 
     return StreamingResponse(events(), media_type="text/event-stream")

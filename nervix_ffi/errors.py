@@ -62,7 +62,7 @@ class InvalidArgumentError(Error, ValueError):
 
 
 class DataError(InvalidArgumentError):
-    """Data is malformed or does not fit its field (guide: "Files and types").
+    """Data is malformed or does not fit its field (guide: "Types and conversions").
 
     The message never contains a value. An attribute that does not apply is None.
 
@@ -190,9 +190,9 @@ class ProtocolError(Error):
 
 
 class TypeMismatchError(Error, TypeError):
-    """A value was read as the wrong type, or a model does not match the schema."""
+    """A value was read as the wrong type, or a row class does not match the schema."""
 
-    #: The name of the model's field that does not match.
+    #: The name of the row class's attribute that does not match.
     field: str | None = None
 
 
@@ -283,7 +283,7 @@ class IncompletePlanError(TransactionError):
 
 
 class BatchFailed(Error):
-    """A batch was refused, failed, or has an unknown outcome (guide: "Producers").
+    """A batch was refused, failed, or has an unknown outcome (guide: "Sending rows").
 
     Flushing or closing a producer raises this once for the failures that it waited for, and for
     earlier ones that were not reported. ``Producer.load`` raises it with ``load_result``.

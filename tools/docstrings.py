@@ -50,7 +50,7 @@ class Docstrings(griffe.Extension):
 def link_guide(match: re.Match[str]) -> str:
     """Link a title to its page or section. Raises LookupError if the guide has none."""
     title = " ".join(match[2].split())
-    pages = sorted(page for page in DOCS.rglob("*.md") if page.parent.name != "reference")
+    pages = sorted(DOCS.rglob("*.md"))
     for level, anchor in (("#", ""), ("##", "#" + title.lower().replace(" ", "-"))):
         for page in pages:
             if f"{level} {title}" in page.read_text(encoding="utf-8").splitlines():

@@ -39,7 +39,7 @@ class Batch(ArrowRows, RowContainer):
     ['item', 'cents']
 
     Arrow libraries accept a batch directly: ``polars.DataFrame(batch)``. ``len(batch)`` is the
-    number of rows. See the guide "Producers".
+    number of rows. See the guide "Sending rows".
 
     Attributes:
         schema: The fields of the rows.
@@ -59,7 +59,7 @@ class Batch(ArrowRows, RowContainer):
 
         Args:
             schema: The fields of the batch.
-            data: An Arrow table, a DataFrame, or rows as dicts or models.
+            data: An Arrow table, a DataFrame, or a list of rows.
             cast: Convert columns of other types. A time without a zone is read as UTC.
 
         Returns:
@@ -113,7 +113,7 @@ class Batch(ArrowRows, RowContainer):
         return arrow.export_capsules(self._pointer)
 
 
-#: The data for one batch: an Arrow table, a DataFrame, or rows as dicts or models.
+#: The data for one batch: an Arrow table, a DataFrame, or a list of rows.
 BatchData: TypeAlias = Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[RowLike]
 
 #: An Arrow IPC stream of one record batch, which is sent unchanged.

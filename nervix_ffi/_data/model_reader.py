@@ -1,4 +1,4 @@
-"""Turning received rows into instances of a model (guide: "Typed rows")."""
+"""Turning received rows into instances of a row class."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class RowContainer:
     def rows(self, model: type[Model]) -> list[Model]: ...
 
     def rows(self, model: type | None = None, *, datetimes: bool = False) -> list[Any]:
-        """Return the rows as dicts or as instances of a model (guide: "Typed rows").
+        """Return the rows as dicts or as instances of a class (guide: "Row classes and times").
 
         Args:
             model: A dataclass, NamedTuple, TypedDict or pydantic model class.
@@ -51,8 +51,8 @@ class RowContainer:
             other than Rows has no rows.
 
         Raises:
-            TypeMismatchError: The model does not match the schema, or two fields share a name.
-            DataError: The model refuses a value.
+            TypeMismatchError: The class does not match the schema, or two fields share a name.
+            DataError: The class refuses a value.
         """
         return self._read_rows(model, datetimes)
 

@@ -1,4 +1,4 @@
-"""Row models: dataclasses, NamedTuples, TypedDicts and pydantic models (guide: "Typed rows")."""
+"""Row classes: dataclasses, NamedTuples, TypedDicts and pydantic models."""
 
 from __future__ import annotations
 

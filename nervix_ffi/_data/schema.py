@@ -39,8 +39,8 @@ class Schema:
     item STRING, cents I64
 
     Args:
-        source: A field list as in CREATE SCHEMA, a model class, a DataFrame, an Arrow table or
-            schema, another Schema, or a tuple of Fields. See the guide "Typed rows".
+        source: A field list as in CREATE SCHEMA, a row class, a DataFrame, an Arrow table or
+            schema, another Schema, or a tuple of Fields. See the guide "Row classes and times".
         key_fields: The fields of a branched relay's key.
         branch: The name of a branched relay's branch.
 
@@ -149,7 +149,7 @@ class Schema:
         )
 
 
-#: A string such as ``"item STRING, cents I64"``, a Schema, an Arrow schema or a model class.
+#: A string such as ``"item STRING, cents I64"``, a Schema, an Arrow schema or a row class.
 SchemaLike: TypeAlias = str | Schema | ArrowSchemaExporter | type
 
 

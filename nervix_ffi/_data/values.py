@@ -7,7 +7,7 @@ from typing import Any, Final, final
 
 @final
 class Redacted:
-    """The type of REDACTED, for annotating a SENSITIVE field (guide: "Typed rows").
+    """The type of REDACTED, for annotating a SENSITIVE field (guide: "Redacted values").
 
     >>> card: str | nervix_ffi.Redacted = nervix_ffi.REDACTED
     >>> bool(card)

@@ -20,7 +20,7 @@ UNITS: tuple[str, ...] = get_args(Unit)
 
 
 class ReadOptions(TypedDict, total=False):
-    """Keyword arguments of ``Producer.load`` and ``validate`` (guide: "Files and types").
+    """Keyword arguments of ``Producer.load`` and ``validate`` (guide: "Unusual files").
 
     Attributes:
         format: The file format. By default it follows from each file's suffix.
@@ -35,7 +35,8 @@ class ReadOptions(TypedDict, total=False):
         null_values: The CSV cells that mean null. By default only the empty cell.
         timezone: The zone of dates and timestamps that have none: a name such as
             ``"Europe/Berlin"`` or an offset such as ``"+02:00"``. By default UTC.
-        epoch_unit: The unit of numbers in DATETIME fields. Without it they are refused.
+        epoch_unit: The unit of numbers in DATETIME fields: "s", "ms", "us" or "ns". Without it
+            they are refused.
         duration_unit: The unit of numbers in DURATION fields. Without it they are refused.
         rename: Field names by column name, exactly as the source spells it.
         ignore_extra: Drop columns that match no field instead of refusing them.

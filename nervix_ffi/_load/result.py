@@ -85,7 +85,7 @@ class RowRange:
 
 
 class LoadResult:
-    """The outcome of every row that a load took from its source (guide: "Producers").
+    """The outcome of every row that a load took from its source (guide: "Resume a load").
 
     >>> with session.open_producer("till") as till:
     ...     result = till.load([{"item": "lamp", "cents": 4200}])

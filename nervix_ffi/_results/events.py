@@ -165,6 +165,10 @@ class Rows(Event):
     True
 
     Arrow consumers such as polars and DuckDB accept it directly: ``polars.DataFrame(event)``.
+
+    Attributes:
+        subscription: The subscription's name.
+        generation: The server's number for the subscription, as in ``Event``.
     """
 
     def __init__(

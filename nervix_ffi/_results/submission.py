@@ -24,7 +24,7 @@ from nervix_ffi.errors import BatchFailed, NotAdmitted, OutcomeUnknown, Processi
 
 @dataclass(frozen=True)
 class Grant:
-    """The credit and batch limits of a producer or consumer (guide: "Producers").
+    """The credit and batch limits of a producer or consumer (guide: "Sending rows").
 
     Attributes:
         batches: The most batches in flight.
@@ -60,7 +60,7 @@ class AckPolicy:
 
 @dataclass(frozen=True)
 class SubmissionOutcome:
-    """The outcome of a submitted batch (guide: "Producers").
+    """The outcome of a submitted batch (guide: "Sending rows").
 
     A detail that does not apply to the result is None.
 
@@ -123,7 +123,7 @@ def status_of(outcome: SubmissionOutcome | None) -> str:
 
 @dataclass(frozen=True)
 class RowCounts:
-    """Rows, counted by the outcome of their batch. Counts can be added (guide: "Producers").
+    """Rows, counted by the outcome of their batch. Counts can be added (guide: "Sending rows").
 
     >>> print(nervix_ffi.RowCounts(completed=5) + nervix_ffi.RowCounts(completed=1, failed=2))
     6 completed, 0 not admitted, 2 failed, 0 unknown
@@ -170,6 +170,10 @@ class WriterStats(RowCounts):
     WriterStats(completed=0, not_admitted=0, failed=0, unknown=0, pending=0)
 
     Attributes:
+        completed: Rows that the graph completed.
+        not_admitted: Rows that never entered the graph.
+        failed: Rows whose batch failed in the graph.
+        unknown: Rows whose outcome was lost.
         pending: Rows that are buffered or in flight.
     """
 
@@ -191,7 +195,8 @@ class FailedRows:
     []
 
     Attributes:
-        rows: One dict per row, with the values as they were converted for sending.
+        rows: One dict per row, with the values as they were converted for sending. Times are
+            ``Timestamp`` and ``Duration``.
         outcome: Whether the rows were not admitted, failed in the graph, or are unknown.
     """
 

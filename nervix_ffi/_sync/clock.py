@@ -206,6 +206,9 @@ class Clock(Stream[ClockEvent]):
 
     Iterating it yields ClockTick, ClockChanged and ClockGap events, and ClockEnded if the server
     ends the attachment.
+
+    Attributes:
+        domain: The name of the domain.
     """
 
     _closed_message = "the clock is no longer attached; attach it again"

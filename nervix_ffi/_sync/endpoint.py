@@ -84,13 +84,7 @@ class _Contract(NamedTuple):
 
 
 class Endpoint(Uncopyable):
-    """A producer or a consumer.
-
-    Attributes:
-        domain: The name of the domain.
-        name: The name of the ingestor or emitter.
-        schema: The fields of every batch.
-    """
+    """A producer or a consumer."""
 
     #: The library's name for the type.
     _kind: ClassVar[str]

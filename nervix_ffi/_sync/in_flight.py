@@ -36,7 +36,8 @@ class InFlight(Uncopyable, Generic[Tag]):
     Handling a failure is up to you: the producer's ``flush`` and ``close`` wait for these batches,
     but do not raise for them. A failure that was never returned is logged when this object is
     garbage collected or Python exits. ``len()`` is the number of batches that were not returned
-    yet. Threads can share it, but must stop submitting before it closes. See the guide "Producers".
+    yet. Threads can share it, but must stop submitting before it closes. See the guide
+    "Handle each outcome".
 
     The end of the block waits for every batch, closes this object, and raises BatchFailed for the
     failures that were not returned. If the block raises or that wait is interrupted, it waits for

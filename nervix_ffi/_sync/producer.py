@@ -49,7 +49,12 @@ class Producer(Endpoint):
     raises, the producer flushes for up to two seconds, logs the batches that were not completed,
     and keeps them in ``pending``.
 
-    A producer reconnects automatically, and threads can share it. See the guide "Producers".
+    A producer reconnects automatically, and threads can share it. See the guide "Sending rows".
+
+    Attributes:
+        domain: The name of the domain.
+        name: The name of the ingestor.
+        schema: The fields of every batch.
     """
 
     _kind = "producer"
@@ -122,7 +127,7 @@ class Producer(Endpoint):
             cancel: A token that ends the wait. It does not recall a batch that was sent.
 
         Returns:
-            The outcome. The guide "Producers" explains each result.
+            The outcome. The guide "Sending rows" explains each result.
 
         Raises:
             InvalidArgumentError: The data does not match ``schema``. Nothing was sent.
@@ -208,17 +213,17 @@ class Producer(Endpoint):
         10000 rows were completed
 
         A failed batch does not stop the load, which raises after it has sent the whole source.
+
         Any exception, including one from the source, carries the result as ``load_result``.
-        Only a KeyboardInterrupt just as the call is entered or returns can lack it. Rows that
-        were taken from an iterator or a cursor but not sent are in it as not admitted, except an
-        item that the worker thread of the asyncio API was still reading.
-        Whatever the class, earlier rows may have had effects: resume the load, do not repeat it.
+        Whatever its class, earlier rows may have had effects: resume the load, do not repeat it.
+        If rows were taken from an iterator or a cursor but not sent, the result lists them as not
+        admitted. In asyncio, it can miss the one item that the worker thread was still reading.
 
         Args:
             source: A file, folder, glob or URL; a DataFrame, LazyFrame, Dataset or other Arrow
-                data; a DB-API cursor; or an iterable of dicts, tables or paths (guide: "Files and
-                types"). The asyncio API also takes asynchronous iterables, and reads others in a
-                worker thread.
+                data; a DB-API cursor; or an iterable of dicts, tables or paths (guide: "Loading
+                files and tables"). The asyncio API also takes asynchronous iterables, and reads
+                others in a worker thread.
             skip: The number of rows to leave out at the start of the source.
             resume: The result of an earlier load of the same rows in the same order. Only rows
                 that were never admitted are sent.
@@ -298,8 +303,8 @@ class Producer(Endpoint):
             The number of rows that ``load`` would send.
 
         Raises:
-            DataError: A row is malformed or does not fit ``schema`` (guide: "Files and types").
-                This is the first of up to 20 errors; its ``others`` has the rest.
+            DataError: A row is malformed or does not fit ``schema``. This is the first of up to
+                20 errors; its ``others`` has the rest.
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
         """

@@ -834,7 +834,7 @@ class Session(Uncopyable):
         timeout: float | None = None,
         cancel: CancelToken | None = None,
     ) -> Producer:
-        """Open a producer, which sends batches to an ingestor (guide: "Producers").
+        """Open a producer, which sends batches to an ingestor (guide: "Sending rows").
 
         Args:
             ingestor: The name of a client ingestor.

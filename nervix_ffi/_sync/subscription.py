@@ -114,17 +114,18 @@ class Subscription(Stream[Event]):
         """Iterate over the rows. Gaps are only logged.
 
         Args:
-            model: A dataclass, NamedTuple, TypedDict or pydantic model class (guide: "Typed rows").
+            model: A dataclass, NamedTuple, TypedDict or pydantic model
+                (guide: "Row classes and times").
             datetimes: In dicts, return timestamps as datetimes, truncated to microseconds, instead
                 of as Timestamps.
             idle_timeout: End after waiting this many seconds for a row. None waits forever.
 
         Returns:
-            An iterator of one dict or model per row. It stays usable after an interrupted wait.
+            An iterator of one dict or instance per row. It stays usable after an interruption.
 
         Raises:
-            TypeMismatchError: The model does not match the schema. No row is consumed.
-            DataError: The model's own validation refuses a row. Only that row is consumed.
+            TypeMismatchError: The row class does not match the schema. No row is consumed.
+            DataError: The class's own validation refuses a row. Only that row is consumed.
             SubscriptionEndedError: The subscription has ended.
         """
         if model is not None:

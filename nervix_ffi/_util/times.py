@@ -33,7 +33,7 @@ def _ordering(name: str, kind: str) -> Callable[[int, float | datetime | timedel
 
 @final
 class Duration(int):
-    """A DURATION value: an ``int`` that counts nanoseconds (guide: "Typed rows").
+    """A DURATION value: an ``int`` that counts nanoseconds (guide: "Row classes and times").
 
     >>> from datetime import timedelta
     >>> nervix_ffi.Duration(timedelta(minutes=90)) + 1
@@ -120,7 +120,7 @@ class Duration(int):
 
 @final
 class Timestamp(int):
-    """A DATETIME value: an ``int`` of nanoseconds since the Unix epoch (guide: "Typed rows").
+    """A DATETIME value: an ``int`` of nanoseconds since 1970 (guide: "Row classes and times").
 
     >>> noon = nervix_ffi.Timestamp(1_735_732_800_000_000_000)
     >>> noon + 5

@@ -79,6 +79,11 @@ class Consumer(Endpoint, Stream["Delivery"]):
     (Client manual, B-16). An unsettled batch is redelivered, to this consumer or another.
 
     Tasks can share a consumer. See the guide "Consumers".
+
+    Attributes:
+        domain: The name of the domain.
+        name: The name of the emitter.
+        schema: The fields of every batch.
     """
 
     _kind = "consumer"
@@ -109,7 +114,10 @@ class Consumer(Endpoint, Stream["Delivery"]):
         return delivery
 
     def deliveries(self, *, idle_timeout: float | None = None) -> AsyncIterator[Delivery]:
-        """Iterate over the deliveries like the consumer itself, but end when none are left.
+        """Iterate over the deliveries like the consumer itself, but end when none arrives.
+
+        Settle each delivery inside the loop. Unsettled ones use up the credit, so the loop would
+        end although batches are waiting.
 
         Args:
             idle_timeout: End after waiting this many seconds for a delivery. None waits forever.
@@ -148,7 +156,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
 
         Raises:
             TypeError: The handler is of the wrong kind. The delivery was not acknowledged.
-            TypeMismatchError: The handler's model does not match the schema, whatever ``on_error``.
+            TypeMismatchError: The handler's row class does not fit, whatever ``on_error``.
             ReopenRequiredError: The domain was stopped, or the emitter changed.
         """
         check_callback(handler, "handler")

@@ -40,6 +40,9 @@ class Transaction(Uncopyable):
     Every command on the session joins the transaction, from any task. Reads such as SHOW and
     DESCRIBE are refused, as are USE, START, STOP and opening subscriptions, clocks, producers or
     consumers. A reconnect does not end a transaction; by default, 15 idle minutes do.
+
+    Attributes:
+        domain: The name of the domain that it changes.
     """
 
     def __init__(

@@ -351,7 +351,7 @@ class LoopbackNode:
         Most faults also accept the filters ``session``, ``node``, ``kind``, ``nth`` and ``count``.
 
         Args:
-            action: An action from the guide "Fault injection".
+            action: An action from the guide "Inject faults".
             **body: The action's parameters.
 
         Raises:

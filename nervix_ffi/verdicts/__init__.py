@@ -1,7 +1,7 @@
 """A durable journal for programs that must learn the outcome of every write, even after a crash.
 
 "Accepted" means that the graph took responsibility for a batch. Rows that it then refuses go to its
-ON MESSAGE ERROR route, not to the journal. See the recipe "The write journal".
+ON MESSAGE ERROR route, not to the journal. See the guide "The write journal".
 
 ``python -m nervix_ffi.verdicts FILE`` lists a journal's unresolved writes.
 """

@@ -177,7 +177,7 @@ class WriteJournal:
     each destination. After a restart, reopen the file and call ``resume``.
 
     A journal is thread-safe, and processes can share its file. It works with blocking producers,
-    sessions and callbacks only. The recipe "The write journal" covers use from asyncio.
+    sessions and callbacks only. The guide "The write journal" covers use from asyncio.
     With another library than the bundled one, a producer or session raises UnsupportedError.
 
     Args:

@@ -82,7 +82,7 @@ _TEMPORARY_ERRORS = (
 
 
 def classify_mutation_error(code: str) -> str:
-    """Classify an error code, as listed in the recipe "The write journal".
+    """Classify an error code (guide: "Codes").
 
     Args:
         code: The code of a verdict or a record.

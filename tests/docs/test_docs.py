@@ -61,8 +61,16 @@ def test_every_page_is_in_the_navigation() -> None:
         )
 
 
-def test_every_error_is_documented() -> None:
+def test_tree_of_errors_matches_the_classes() -> None:
     page = (ROOT / "docs" / "guide" / "errors.md").read_text(encoding="utf-8")
-    for name, value in vars(errors).items():
-        if inspect.isclass(value) and issubclass(value, errors.Error):
-            assert name in page
+    path = ["Exception"]
+    shown = set()
+    for indent, name, builtin in re.findall(r"(?m)^( *)\* \[`(\w+)`\]\S+(?: \(`(\w+)`\))?", page):
+        path[len(indent) // 4 + 1 :] = [name]
+        shown |= {(name, parent) for parent in (path[-2], builtin) if parent}
+    assert shown == {
+        (name, parent.__name__)
+        for name, value in vars(errors).items()
+        if inspect.isclass(value) and issubclass(value, errors.Error)
+        for parent in value.__bases__
+    }

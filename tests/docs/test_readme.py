@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ def test_example_output_matches_comments(
     tmp_path: Path,
 ) -> None:
     monkeypatch.setenv("NERVIX_SERVER", shop["node"].uri)
+    monkeypatch.setattr(signal, "signal", lambda *_: None)  # The test's process keeps its handlers.
     monkeypatch.chdir(tmp_path)
     for example in blocks(page, "python"):
         if "with LoopbackNode(" in example:

@@ -17,7 +17,8 @@ MYPY_CONFIG = "[mypy]\n[mypy-numpy.*,pandas.*,polars.*,pyarrow.*,pydantic.*]\nfo
 
 @pytest.mark.parametrize("checker", ["mypy", "pyright"])
 def test_recovery_is_typed(checker: str, tmp_path: Path) -> None:
-    [example] = [block for block in blocks("docs/guide/errors.md", "python") if "except" in block]
+    examples = blocks("docs/guide/errors.md", "python")
+    [example] = [block for block in examples if "error.execution" in block]
     body = textwrap.indent(re.sub(r"(?m)^ *node\..*\n", "", example), "    ")
     program = tmp_path / "recover.py"
     program.write_text(

@@ -25,5 +25,5 @@ def run_example(example: str, folder: Path) -> str:
 
 
 def promised_output(example: str) -> list[str]:
-    """Return the comments after an example's ``print`` calls."""
+    """Return the comment that follows each ``print`` call, on its own line or the next."""
     return re.findall(r"print\(.*\)\s+# (.*)", example)
