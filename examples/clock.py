@@ -10,10 +10,11 @@ with (
     nervix_ffi.connect() as session,
     session.attach_clock("simulation") as clock,
 ):
-    due = clock.now()
     while True:
-        due += INTERVAL
-        if clock.sleep_until(due):
-            print(due.to_datetime().time(), flush=True)
-        else:  # The domain restarted, or the connection was lost.
-            due = clock.now()
+        try:
+            due = clock.now() + INTERVAL
+            while clock.sleep_until(due):  # False after STOP or an outage.
+                print(due.to_datetime().time(), flush=True)
+                due += INTERVAL
+        except nervix_ffi.TypeMismatchError:  # A stopped domain has no time.
+            clock.next()  # Wait for the next event, and look again.

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from nervix_ffi._load.batches import Splitter, collect_errors, count_rows, is_single_pass
+from nervix_ffi._load.exit_report import ExitReport
 from nervix_ffi._load.options import ReadOptions
 from nervix_ffi._load.result import LoadRecord, LoadResult, Resend, attach_result, unstarted_result
 from nervix_ffi._load.sync_reader import BatchReader
@@ -29,30 +30,6 @@ if TYPE_CHECKING:
 
 #: The shortest time between two warnings that a load continues after failures.
 LOAD_WARNING_INTERVAL_S = 10.0
-
-
-class _ExitReport:
-    """Warns if the process exits during a load, whose caller then gets no result."""
-
-    def __init__(self, producer: Producer, record: LoadRecord) -> None:
-        self.is_loading = False
-        self._name = printable_name(f"{producer.domain}.{producer.name}")
-        self._record = record
-
-    def start_flush(self) -> None:
-        """Do nothing. Only the load's own thread or thread can send its rows."""
-
-    def wait(self, deadline: Deadline) -> None:
-        """Do nothing. The producer waits for the batches in flight."""
-
-    def report(self, event: str) -> None:
-        if self.is_loading:
-            logger.warning(
-                "a load into %s was unfinished at exit: of the rows that it took from its source,"
-                " only the first %d are known to be completed",
-                self._name,
-                self._record.done,
-            )
 
 
 def load(
@@ -77,7 +54,7 @@ def load(
         batches: InFlight[range] = InFlight(producer)
         warn_at = time.monotonic() + LOAD_WARNING_INTERVAL_S
         splitter = Splitter(producer.schema, producer.grant, options, cast, record)
-        exit_report = _ExitReport(producer, record)
+        exit_report = ExitReport(printable_name(f"{producer.domain}.{producer.name}"))
         shutdown.exit_flush.track(batches, exit_report)
         reader = BatchReader(source, splitter, deadline)
     except BaseException as error:

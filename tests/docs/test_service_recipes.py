@@ -6,6 +6,7 @@ import json
 import multiprocessing
 import os
 import re
+import runpy
 import subprocess
 import sys
 import urllib.error
@@ -16,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from nervix_ffi import Timestamp
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 from tests.support import TIMEOUT_S, count_requests, eventually, node_with, wait
 from tests.support.endpoints import execute, override_reply
@@ -103,6 +105,24 @@ os._exit(0)
     with run_service(node, "-c", job) as process:
         assert process.wait(TIMEOUT_S) == 0
     assert node.counts()["batches"]["received"] == 1
+
+
+def test_clock_recipe_continues_after_a_restart(node: LoopbackNode) -> None:
+    with run_service(node, "clock.py") as process:
+        hour = f"{(int(process.stdout.readline()[:2]) + 12) % 24:02}"
+        execute(node, "STOP;", domain="simulation")
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(0.5)
+        execute(node, f"START AT '2030-01-01T{hour}:00:00Z';", domain="simulation")
+        assert any(line.startswith(hour) for line in process.stdout)
+
+
+def test_web_recipe_writes_times_as_text() -> None:
+    to_json = runpy.run_path(str(EXAMPLES / "web.py"))["to_json"]
+    row = {"at": Timestamp(1_500_000_000), "cents": 4200}
+    written = json.loads(to_json(row))
+    assert written == {"at": row["at"].isoformat(), "cents": 4200}
+    assert written["at"].startswith("1970-01-01T00:00:01.5")
 
 
 def test_killed_load_resumes_without_losing_a_row(node: LoopbackNode, tmp_path: Path) -> None:

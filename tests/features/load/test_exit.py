@@ -15,6 +15,4 @@ node = node_with(GRAPH)
 def test_unfinished_load_is_reported_and_does_not_block_the_exit(node, where):
     run = run_python(program("features/load/exit_during_load"), node.uri, where)
     assert run.returncode == 0
-    [warning] = [line for line in run.stderr.splitlines() if "unfinished at exit" in line]
-    assert "lab.quick" in warning
-    assert "the first 1 are" in warning
+    assert run.stderr.count("an unfinished load into lab.quick was still open at exit") == 1

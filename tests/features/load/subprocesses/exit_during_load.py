@@ -23,7 +23,7 @@ async def abandon_load():
     session = await aio.connect(uri, domain="lab")
     producer = await session.open_producer("quick")
     await producer.load([{"id": 0, "note": "finished"}])
-    task = asyncio.create_task(producer.load(trickle(), skip=1))
+    task = asyncio.create_task(producer.load(trickle()))
     await asyncio.to_thread(is_reading.wait)
     return task
 
@@ -33,5 +33,5 @@ if where == "task":
 else:
     quick = nervix_ffi.connect(uri, domain="lab").open_producer("quick")
     quick.load([{"id": 0, "note": "finished"}])
-    threading.Thread(target=lambda: quick.load(trickle(), skip=1), daemon=True).start()
+    threading.Thread(target=lambda: quick.load(trickle()), daemon=True).start()
     is_reading.wait()
