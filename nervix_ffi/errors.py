@@ -221,7 +221,7 @@ class SubscriptionEndedError(ClosedError):
 
 
 class InterruptedReadError(Error):
-    """A consumer lost its connection (Client manual, B-16).
+    """A consumer lost its connection, or the server ended it, as on STOP (Client manual, B-16).
 
     Keep reading: unsettled batches are redelivered.
     """

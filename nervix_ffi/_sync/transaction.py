@@ -35,8 +35,8 @@ class Transaction(Uncopyable):
     COMMITTED 2
 
     The block commits when it ends, and reverts if it raises. If the commit fails partway,
-    ``status.applied`` counts the operations that took effect. If ending the block fails, the
-    session finishes the transaction before its next command.
+    ``status.applied`` counts the operations that took effect. If the COMMIT or REVERT itself is
+    interrupted, the session resolves it before its next command, and leaves no transaction open.
 
     Every command on the session joins the transaction, from any thread. Reads such as SHOW and
     DESCRIBE are refused, as are USE, START, STOP and opening subscriptions, clocks, producers or
@@ -84,7 +84,7 @@ class Transaction(Uncopyable):
 
     @property
     def finished(self) -> bool:
-        """Whether it was committed, reverted or taken over, or has failed or expired."""
+        """Whether it has committed, reverted, failed, expired or moved to another session."""
         return self._id is not None and self._binding() != TransactionBinding.ACTIVE
 
     def __enter__(self) -> Transaction:

@@ -132,8 +132,9 @@ class Producer(Endpoint):
         Raises:
             InvalidArgumentError: The data does not match ``schema``. Nothing was sent.
             BatchFailed: The batch was refused, failed, or has an unknown outcome.
-            UncertainError: The batch may have had effects. After a timeout or a token it is still
-                in flight: do not resend it, but wait for ``error.submission``.
+            UncertainError: The batch may have had effects. If ``timeout`` or ``cancel`` ended the
+                wait, the batch is still in flight. Do not resend it, but wait for
+                ``error.submission``.
             DeadlineError: The timeout expired. Unless it is an UncertainError, nothing was sent.
         """
         deadline = Deadline(timeout, cancel)
@@ -161,9 +162,9 @@ class Producer(Endpoint):
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert values of other types. A time without a zone is read as UTC.
             on_failure: Called with the rows of each batch that was not completed, inside a later
-                call of the writer or producer, or on the event loop. They are never resent (Client
-                manual, P-5). Without it, or if it raises, ``flush`` and ``close`` raise
-                BatchFailed.
+                call of the writer or producer, or on the event loop. The writer never resends those
+                rows. If there is no callback, or if the callback raises, ``flush`` and ``close``
+                raise BatchFailed.
 
         Returns:
             The writer. Flushing or closing the producer also flushes or closes it.
