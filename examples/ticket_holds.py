@@ -2,6 +2,9 @@
 
 The graph answers each hold that reaches it with a confirmation or a refusal.
 The journal covers the holds that do not reach it.
+
+Settle an undetermined hold with ``confirm`` or ``free``. If you only call
+``journal.resolve``, the hold has no confirmation, so the next start frees it.
 """
 
 from __future__ import annotations

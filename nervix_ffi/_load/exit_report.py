@@ -7,7 +7,7 @@ from nervix_ffi._native.log import logger
 
 
 class ExitReport:
-    """What ``shutdown.exit_flush`` tracks for a load. Only the load itself can send its rows."""
+    """A load, as ``shutdown.exit_flush`` tracks it. Only the load itself can send its rows."""
 
     def __init__(self, endpoint: str) -> None:
         self.is_loading = False
