@@ -17,6 +17,8 @@ NAME = re.compile(r"``(\w+(?:\.\w+)*)(?:\(\))?``")
 #: A reference to a page or a section of the guide, which may span lines.
 GUIDE = re.compile(r'(guide:?\s+)"([^"]+)"')
 
+MANUAL = re.compile(r"Client\s+manual")
+
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 
 
@@ -32,6 +34,7 @@ class Docstrings(griffe.Extension):
         if obj.docstring:
             text = NAME.sub(lambda match: link(match, obj, package), obj.docstring.value)
             text = GUIDE.sub(link_guide, text)
+            text = MANUAL.sub(r"[\g<0>](../nervix.md#the-client-manual)", text)
             obj.docstring.value = EXAMPLE.sub(r"```pycon\n\g<0>\n```", text) + members(obj)
         for member in obj.members.values():
             if not member.is_alias:

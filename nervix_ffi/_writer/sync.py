@@ -211,7 +211,7 @@ class Writer(Uncopyable):
         If the wait ends early, buffered rows are reported as not admitted, and rows in flight as
         unknown. Without ``on_failure`` that is a warning, and the next ``flush`` or ``close``, of
         the writer or of its producer, raises with the rows.
-        Inside ``on_failure``, as from a signal handler, it gives the rows up without waiting.
+        If it is called while ``on_failure`` is running, it gives up all unfinished rows at once.
 
         Args:
             timeout: Seconds to wait. None waits forever.
