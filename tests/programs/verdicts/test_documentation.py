@@ -13,12 +13,9 @@ from nervix_ffi.enums import SubmissionRefusal
 from nervix_ffi.verdicts import MUTATION_ERROR_CLASSES
 
 
-def recipe(root: Path) -> str:
-    return (root / "docs" / "recipes" / "verdicts.md").read_text(encoding="utf-8")
-
-
 def test_table_has_every_code(root: Path) -> None:
-    rows = re.findall(r"^\| `(\w+)` \| (\w+) \| .+ \|$", recipe(root), re.M)
+    page = (root / "docs" / "reference" / "verdicts.md").read_text(encoding="utf-8")
+    rows = re.findall(r"^\| `(\w+)` \| (\w+) \| .+ \|$", page, re.M)
     transient = dict.fromkeys(
         [refusal.name.lower() for refusal in SubmissionRefusal]
         + ["not_sent", "no_answer", "processing_failed", "outcome_unknown", "malformed_request"],
@@ -27,7 +24,7 @@ def test_table_has_every_code(root: Path) -> None:
     assert dict(rows) == transient | MUTATION_ERROR_CLASSES
 
 
-def test_recipe_output(
+def test_guide_output(
     root: Path,
     shop: dict[str, object],
     tmp_path: Path,
@@ -35,7 +32,8 @@ def test_recipe_output(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    example = "".join(re.findall(r"^```python\n(.*?)^```$", recipe(root), re.M | re.S))
+    page = (root / "docs" / "guide" / "journal.md").read_text(encoding="utf-8")
+    example = "".join(re.findall(r"^```python\n(.*?)^```$", page, re.M | re.S))
     exec(example, shop)
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)\s+# (.*)", example)
 
